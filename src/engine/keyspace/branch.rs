@@ -106,11 +106,6 @@ impl<P: Part> Branch<P> {
         }
     }
 
-    /// The part that may hold `key`.
-    pub(super) fn part(&self, key: &[u8]) -> &P {
-        &self.parts[self.covering(key)]
-    }
-
     /// All parts.
     pub(super) fn parts(&self) -> &[P] {
         &self.parts

@@ -1,7 +1,8 @@
 //! Compaction: the floor moves at once, memory comes back in slices.
 //!
 //! Reclaim follows the committed floor only, never passes a revision that a read is pinned to, and
-//! walks the history, so its work grows with the changes below the floor and not with the keys.
+//! walks the history, so its work grows with the changes below the floor and not with the keys. If there are
+//! fewer keys, a sweep over them frees the versions first (`sweep`).
 //!
 //! It keeps up with writes however little of a turn they leave: while more than
 //! [`RECLAIM_UNPAID_CHANGES_MAX`] changes wait, each version that is written pays, out of its own slice, for
@@ -14,6 +15,7 @@ use super::Keyspace;
 use super::history::History;
 use super::revision::{FLOOR_NONE, Revision};
 use super::steps::{RECLAIM_STEPS, Steps};
+use super::sweep::Sweep;
 use crate::base::limits::{
     RECLAIM_CHANGES_PER_VERSION, RECLAIM_UNPAID_CHANGES_MAX, SLICE_STEPS_MAX,
 };
@@ -99,6 +101,9 @@ pub(super) struct Reclaim {
     through_but_cursors: i64,
     /// Changes that versions have paid for and that were not looked at yet.
     paid: usize,
+    sweep: Option<Sweep>,
+    /// Place of the first change that the last sweep does not cover.
+    swept_end: u64,
 }
 
 impl Reclaim {
@@ -113,12 +118,16 @@ impl Reclaim {
             through: floor,
             through_but_cursors: floor,
             paid: 0,
+            sweep: None,
+            swept_end: place,
         }
     }
 
     /// Returns the steps that a new version costs beside its apply.
     pub(super) fn charge(&mut self) -> usize {
-        if self.end.saturating_sub(self.place) <= RECLAIM_UNPAID_CHANGES_MAX {
+        // A sweep also has to pass the new keys ahead of it.
+        if self.end.saturating_sub(self.place) <= RECLAIM_UNPAID_CHANGES_MAX && self.sweep.is_none()
+        {
             return 0;
         }
         self.paid += RECLAIM_CHANGES_PER_VERSION;
@@ -228,8 +237,56 @@ impl Keyspace {
         has_more
     }
 
+    /// Begins a sweep if that costs less than the walk.
+    fn plan_sweep(&mut self) {
+        let Reclaim { place, target, .. } = self.reclaim;
+        let is_dense = |end: u64| end > place + self.keys.held_count() as u64;
+        // The floor of a copy may be above its revision, so that more versions arrive below it.
+        if place >= self.reclaim.swept_end
+            && is_dense(self.reclaim.end)
+            && target <= self.committed_revision()
+        {
+            let end = self.history.seek(Revision {
+                main: target,
+                sub: 0,
+            });
+            if is_dense(end) {
+                self.reclaim.swept_end = end;
+                self.reclaim.sweep = Some(Sweep::new(target));
+            }
+        }
+    }
+
+    /// Works on the sweep, and then drops the changes that it covers. Returns whether both are done.
+    fn sweep(&mut self, steps: &mut Steps) -> bool {
+        if let Some(mut sweep) = self.reclaim.sweep.take() {
+            if !sweep.run(self, steps) {
+                self.reclaim.sweep = Some(sweep);
+                return false;
+            }
+            self.reclaim.through = self.reclaim.through.max(sweep.below - 1);
+        }
+        while self.reclaim.place < self.reclaim.swept_end && steps.take() {
+            self.history.drop_oldest();
+            self.reclaim.place = self.history.front();
+        }
+        self.reclaim.place >= self.reclaim.swept_end
+    }
+
     /// Frees what the changes up to the target have superseded. Returns whether there is more.
     fn free_changes(&mut self, steps: &mut Steps) -> bool {
+        self.plan_sweep();
+        if self.reclaim.place < self.reclaim.swept_end {
+            let paid = std::mem::take(&mut self.reclaim.paid);
+            if paid > 0 {
+                let mut paid = Steps::new(paid * RECLAIM_STEPS);
+                self.sweep(&mut paid);
+                self.reclaim.paid = paid.left() / RECLAIM_STEPS;
+            }
+            if !self.sweep(steps) {
+                return true;
+            }
+        }
         let target = self.reclaim.target;
         while self.reclaim.take(steps) {
             self.prefetch_changes(self.reclaim.place);
@@ -263,7 +320,11 @@ impl Keyspace {
         true
     }
 
-    fn drop_oldest(&mut self, key: &[u8], drop: impl FnOnce(Revision, bool) -> bool) -> bool {
+    pub(super) fn drop_oldest(
+        &mut self,
+        key: &[u8],
+        drop: impl FnOnce(Revision, bool) -> bool,
+    ) -> bool {
         let popped = self
             .keys
             .pop_oldest(key, |oldest| drop(oldest.revision(), oldest.is_live()));

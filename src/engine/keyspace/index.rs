@@ -16,6 +16,7 @@ use std::ops::{Bound, ControlFlow};
 use bytes::Bytes;
 
 use super::branch::{Branch, KeyCount, PARTS_MAX, Part};
+use super::hints::{Hints, Place};
 use super::history::ChangeKind;
 use super::leaf::Leaf;
 use super::record::{Key, Record};
@@ -30,6 +31,7 @@ pub(super) struct KeyIndex {
     branches: Branch<Branch<Leaf>>,
     /// Place of the last push, if its key was new. Only a hint: keys may have moved since.
     inserted: Option<Place>,
+    hints: Hints,
 }
 
 /// Result of adding a version.
@@ -43,30 +45,40 @@ pub(super) struct Pushed {
     pub(super) kind: ChangeKind,
 }
 
-/// Place of a key: its branch, its leaf in that, and its place in that.
-#[derive(Clone, Copy, Debug)]
-struct Place {
-    branch: usize,
-    leaf: usize,
-    at: usize,
-}
-
 impl KeyIndex {
     /// The versions of one key.
     pub(super) fn find(&self, key: &[u8]) -> Option<Versions<'_>> {
-        let leaf = self.leaf(key);
-        let at = leaf.position(key).ok()?;
-        Some(leaf.versions(at))
+        let place = self.locate(key).ok()?;
+        Some(self.leaf_at(place)?.versions(place.at))
     }
 
-    /// Returns the leaf that may hold `key`.
-    pub(super) fn leaf(&self, key: &[u8]) -> &Leaf {
-        self.branches.part(key).part(key)
+    /// Returns the leaf that may hold `key`, with the place of its first key.
+    pub(super) fn leaf(&self, key: &[u8]) -> (&Leaf, Place) {
+        let branch = self.branches.covering(key);
+        let leaves = &self.branches.parts()[branch];
+        let (leaf, at) = (leaves.covering(key), 0);
+        (&leaves.parts()[leaf], Place { branch, leaf, at })
+    }
+
+    /// Returns the entry of that leaf that is likely to be that of `key`, without reading it. Later searches for the key
+    /// look there first.
+    pub(super) fn guess<'a>(
+        &self,
+        key: &[u8],
+        (leaf, place): (&'a Leaf, Place),
+    ) -> Option<(&'a Key, Versions<'a>)> {
+        let at = leaf.guess(key)?;
+        self.hints.note(key, Place { at, ..place });
+        Some((leaf.key(at), leaf.versions(at)))
     }
 
     /// Counts the keys of `span`.
     pub(super) fn count(&self, span: &Span) -> KeyCount {
         self.branches.count_in(span)
+    }
+
+    pub(super) fn held_count(&self) -> usize {
+        self.branches.count().held
     }
 
     pub(super) fn live_count(&self) -> usize {
@@ -151,10 +163,10 @@ impl KeyIndex {
         drop: impl FnOnce(&Record) -> bool,
     ) -> Option<(Record, bool)> {
         let place = self.locate(key).ok()?;
-        let popped = self.change_leaf(place, |leaf| {
-            let mut versions = leaf.versions_mut(place.at);
-            drop(versions.held().oldest()).then(|| versions.pop_oldest())
-        })?;
+        if !drop(self.leaf_at(place)?.versions(place.at).oldest()) {
+            return None;
+        }
+        let popped = self.change_leaf(place, |leaf| leaf.versions_mut(place.at).pop_oldest());
         Some(match popped {
             Some(record) => (record, false),
             None => (self.remove(place), true),
@@ -231,12 +243,21 @@ impl KeyIndex {
 
     /// Returns the place of a key, or the place where it belongs.
     fn locate(&self, key: &[u8]) -> Result<Place, Place> {
-        let branch = self.branches.covering(key);
-        let leaves = &self.branches.parts()[branch];
-        let leaf = leaves.covering(key);
-        let place = |at| Place { branch, leaf, at };
-        let found = leaves.parts()[leaf].position(key);
-        found.map(place).map_err(place)
+        if let Some(place) = self.hints.place(key)
+            && let Some(leaf) = self.leaf_at(place)
+            && place.at < leaf.len()
+            && leaf.key(place.at).bytes() == key
+        {
+            return Ok(place);
+        }
+        let (leaf, first) = self.leaf(key);
+        let place = |at| Place { at, ..first };
+        leaf.position(key).map(place).map_err(place)
+    }
+
+    fn leaf_at(&self, place: Place) -> Option<&Leaf> {
+        let branch = self.branches.parts().get(place.branch)?;
+        branch.parts().get(place.leaf)
     }
 
     /// Returns the place of a new key that belongs right after the last new one. Keys in ascending order need no search.
@@ -484,6 +505,10 @@ mod tests {
         newest: bool,
     ) {
         let held = model.entry(key.to_vec()).or_default();
+        // Hints of all ages, also for keys that the index lacks.
+        if newest {
+            index.guess(key, index.leaf(key));
+        }
         let found = index.find(key);
         assert_eq!(
             found.map(|found| (found.oldest().revision(), found.newest().revision())),

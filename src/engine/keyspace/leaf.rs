@@ -27,15 +27,15 @@ impl Leaf {
         self.keys.position(key)
     }
 
-    /// Loads the memory that [`Leaf::guess`] reads.
+    /// Loads the memory that [`Leaf::guess`] reads, and the rest of this struct.
     pub(super) fn prefetch(&self) {
         self.keys.prefetch();
+        std::hint::black_box((self.live, self.versions.len()));
     }
 
-    /// Returns the entry that is likely to be that of `key`, without reading it.
-    pub(super) fn guess(&self, key: &[u8]) -> Option<(&Key, Versions<'_>)> {
-        let at = self.keys.guess(key)?;
-        Some((self.keys.as_slice().get(at)?, self.versions.at(at)))
+    /// Returns the likely index of `key`, without reading a key.
+    pub(super) fn guess(&self, key: &[u8]) -> Option<usize> {
+        self.keys.guess(key).filter(|at| *at < self.len())
     }
 
     /// The key at `at`.

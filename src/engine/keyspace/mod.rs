@@ -18,6 +18,7 @@ mod record;
 pub(crate) mod span;
 
 mod branch;
+mod hints;
 mod history;
 mod index;
 mod key_bits;
@@ -46,6 +47,7 @@ pub mod events;
 pub mod live;
 pub mod markers;
 pub mod state;
+mod sweep;
 pub mod v2;
 
 use std::cell::RefCell;
@@ -104,6 +106,8 @@ pub struct Tally {
     pub leases_ended: u64,
     /// Versions that compactions have freed.
     pub reclaimed: u64,
+    /// Those of them that were freed without a search for their key.
+    pub swept: u64,
     pub v2_expired: u64,
 }
 
@@ -367,9 +371,12 @@ impl Keyspace {
         if self.committed.index == self.commit_target {
             return;
         }
-        let visible = self
-            .marks
-            .partition_point(|mark| mark.index <= self.commit_target);
+        let is_visible = |mark: &Mark| mark.index <= self.commit_target;
+        // A busy follower gets here for each entry.
+        let visible = match is_visible(self.head()) {
+            true => self.marks.len(),
+            false => self.marks.partition_point(is_visible),
+        };
         self.committed = self.marks[visible.checked_sub(1).expect("the committed mark is kept")];
         self.leases.commit(self.committed.index);
         self.v2.commit(self.committed.index);

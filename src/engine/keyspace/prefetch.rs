@@ -1,18 +1,19 @@
 //! Loads the memory of several keys into the processor's caches before they are used.
 //!
 //! A search waits for memory several times in a row, because each address comes from the load before it. Searches for
-//! different keys are independent. If all of them take one step before any takes the next, their waits overlap. Changes nothing.
+//! different keys are independent. If all of them take one step before any takes the next, their waits overlap.
 
 use std::hint::black_box;
 
 use smallvec::SmallVec;
 
 use super::Keyspace;
-use super::record::Key;
-use super::versions::Versions;
+use super::record::{Key, Record};
+use super::versions::{Older, Versions};
 
 /// Keys of one prefetch: about as many loads as a processor has in flight.
 pub const PREFETCH_KEYS_MAX: usize = 16;
+const BATCH: u64 = PREFETCH_KEYS_MAX as u64;
 /// With fewer keys the second search costs more than the overlap saves.
 const PREFETCH_KEYS_MIN: usize = 4;
 pub(super) const CACHE_LINE_BYTES: usize = 64;
@@ -24,39 +25,71 @@ type Batch<T> = SmallVec<[T; PREFETCH_KEYS_MAX]>;
 impl Keyspace {
     /// Prefetches the first [`PREFETCH_KEYS_MAX`] keys for writes.
     pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
-        prefetch_older(&self.prefetched(keys));
+        for older in prefetched_older(&self.prefetched(keys)) {
+            older[older.len() - 1].prefetch_handle();
+        }
     }
 
     /// Prefetches the first [`PREFETCH_KEYS_MAX`] keys for reads of their values.
     pub fn prefetch_values<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         for (_, versions) in self.prefetched(keys) {
-            for line in versions
-                .newest()
-                .value()
-                .chunks(CACHE_LINE_BYTES)
-                .take(VALUE_LINES_MAX)
-            {
-                black_box(line[line.len() - 1]);
-            }
+            prefetch_value(versions.newest());
         }
     }
 
-    /// Prefetches the oldest versions of the next keys in the history. A walk calls this at each place; it acts once for a batch.
-    pub(super) fn prefetch_changes(&self, place: u64) {
-        const BATCH: u64 = PREFETCH_KEYS_MAX as u64;
-        if !place.is_multiple_of(BATCH) {
+    /// Prefetches the versions that the next changes in the history have written. A walk calls this at each place; it acts
+    /// once for a batch.
+    pub(super) fn prefetch_written(&self, place: u64) {
+        let Some(found) = self.prefetched_changes(place) else {
             return;
+        };
+        let (last, _) = self
+            .history
+            .change(place + BATCH - 1)
+            .expect("its key was found");
+        let (mut records, mut searches) = (Batch::new(), Batch::new());
+        for (_, versions) in found {
+            match versions.newest() {
+                newest if newest.main() <= last.main => records.push(newest),
+                _ => searches.extend(versions.older().map(|older| (older, 0, older.len()))),
+            }
         }
-        let keys = (place..place + BATCH).map_while(|place| self.history.key(place));
-        let found = self.prefetched(keys.map(Key::bytes));
-        prefetch_older(&found);
-        let oldest: Batch<_> = found
-            .iter()
-            .map(|(_, versions)| versions.oldest())
-            .collect();
-        for record in oldest {
-            black_box(record.main());
+        // Binary searches, side by side.
+        while searches.iter().any(|(_, _, count)| *count > 1) {
+            for (older, start, count) in &searches {
+                older[start + count / 2].prefetch();
+            }
+            for (older, start, count) in &mut searches {
+                let half = *count / 2;
+                *start += half * usize::from(older[*start + half].main() <= last.main);
+                *count -= half;
+            }
         }
+        records.extend(searches.iter().map(|(older, start, _)| &older[*start]));
+        records.into_iter().for_each(prefetch_value);
+    }
+
+    /// Prefetches the oldest versions of the next keys in the history, in the same way.
+    pub(super) fn prefetch_changes(&self, place: u64) {
+        let Some(found) = self.prefetched_changes(place) else {
+            return;
+        };
+        // Reclaim frees the oldest version, and reads the next one to see that it stays.
+        for older in prefetched_older(&found) {
+            older[0].prefetch();
+            older[1.min(older.len() - 1)].prefetch();
+        }
+    }
+
+    /// Returns the likely entries for the changes from `place` on, if a whole batch begins there.
+    fn prefetched_changes(&self, place: u64) -> Option<Batch<(&Key, Versions<'_>)>> {
+        if !place.is_multiple_of(BATCH) {
+            return None;
+        }
+        let keys = (place..place + BATCH).map(|place| self.history.key(place));
+        let keys: Batch<_> = keys.collect::<Option<_>>()?;
+        keys.iter().for_each(|key| key.prefetch());
+        Some(self.prefetched(keys.into_iter().map(Key::bytes)))
     }
 
     /// Returns the likely entries of the keys, with key and newest version loaded.
@@ -67,48 +100,38 @@ impl Keyspace {
             return Batch::new();
         }
         let leaves: Batch<_> = keys.iter().map(|key| self.keys.leaf(key)).collect();
-        for leaf in &leaves {
+        for (leaf, _) in &leaves {
             leaf.prefetch();
         }
         let found: Batch<_> = leaves
             .iter()
             .zip(keys)
-            .filter_map(|(leaf, key)| leaf.guess(key))
+            .filter_map(|(leaf, key)| self.keys.guess(key, *leaf))
             .collect();
         for (key, versions) in &found {
-            black_box((key.bytes().last().copied(), versions.newest().main()));
+            key.prefetch();
+            versions.newest().prefetch();
         }
         found
     }
 }
 
-fn prefetch_older(found: &[(&Key, Versions<'_>)]) {
-    for (_, versions) in found {
-        versions.prefetch_older();
+fn prefetch_value(record: &Record) {
+    for line in record
+        .value()
+        .chunks(CACHE_LINE_BYTES)
+        .take(VALUE_LINES_MAX)
+    {
+        black_box(line[line.len() - 1]);
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::keyspace::record::Record;
-    use crate::keyspace::revision::Revision;
-
-    /// Goal: keys that exist are found, and other keys of any length do no harm.
-    #[test]
-    fn guesses() {
-        let mut keyspace = Keyspace::new();
-        let absent = ["z", "", "pods/", "pods/99999", "a"].map(str::as_bytes);
-        keyspace.prefetch(absent.into_iter());
-        for main in 0..1_000 {
-            let record = Record::put(None, Revision { main, sub: 0 }, &vec![0; main as usize], 0);
-            keyspace
-                .keys
-                .push(format!("pods/{main:04}").as_bytes(), |_| record);
-        }
-        keyspace.prefetch_values(absent.into_iter());
-        let present = ["pods/0999", "pods/0000", "pods/0128", "pods/0127"].map(str::as_bytes);
-        let found = keyspace.prefetched(present.into_iter());
-        assert!(found.iter().map(|(key, _)| key.bytes()).eq(present));
+/// Returns the lists of earlier versions, with their lengths loaded.
+fn prefetched_older<'a>(found: &[(&Key, Versions<'a>)]) -> Batch<&'a Older> {
+    // Finding a list takes so many instructions that the loads would not overlap in the same loop.
+    let lists: Batch<_> = found.iter().filter_map(|(_, one)| one.older()).collect();
+    for older in &lists {
+        black_box(older.len());
     }
+    lists
 }

@@ -29,6 +29,11 @@ impl Key {
     pub(super) fn bytes(&self) -> &[u8] {
         &self.0.slice
     }
+
+    /// Loads the length and the end of the key, which may be in different cache lines.
+    pub(super) fn prefetch(&self) {
+        std::hint::black_box(self.bytes().last().copied());
+    }
 }
 
 impl Borrow<[u8]> for Key {
@@ -233,6 +238,16 @@ impl Record {
         bytes.extend_from_slice(prefix);
         bytes.extend_from_slice(value);
         Record(ThinArc::from_header_and_slice(packed, &bytes))
+    }
+
+    /// Loads this handle, but not the version.
+    pub(super) fn prefetch_handle(&self) {
+        std::hint::black_box(self.0.as_ptr());
+    }
+
+    /// Loads the fields of the version. No branch depends on them, so the processor does not wait.
+    pub(super) fn prefetch(&self) {
+        std::hint::black_box(self.packed().place);
     }
 
     fn packed(&self) -> Packed {

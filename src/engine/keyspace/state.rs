@@ -188,7 +188,7 @@ impl StateWalk {
             .change(*place)
             .filter(|(revision, _)| revision.main <= main)
         {
-            keyspace.prefetch_changes(*place);
+            keyspace.prefetch_written(*place);
             let record = keyspace
                 .keys
                 .find(key.bytes())

@@ -13,6 +13,8 @@ pub const DELETE_STEPS: usize = 3;
 pub const TRUNCATE_STEPS: usize = 5;
 /// To look at a change below the floor and free what it superseded.
 pub const RECLAIM_STEPS: usize = 8;
+/// To look at a version in the order of the keys, and free it.
+pub const SWEEP_STEPS: usize = 2;
 /// To copy a key into an answer, beside what [`Steps::of_bytes`] says of its value.
 pub const PACK_STEPS: usize = 2;
 /// To count an interval by the numbers in the index, at both of its ends.

@@ -11,7 +11,7 @@ use super::record::Record;
 use super::revision::Revision;
 
 /// Earlier versions of a key, oldest first; a queue, because the oldest are dropped first. Not empty.
-type Older = VecDeque<Record>;
+pub(super) type Older = VecDeque<Record>;
 
 /// Least number of keys by which the list of earlier versions grows.
 const OLDER_GROWTH_MIN: usize = 4;
@@ -28,6 +28,10 @@ pub(super) struct VersionList {
 }
 
 impl VersionList {
+    pub(super) fn len(&self) -> usize {
+        self.newest.len()
+    }
+
     /// Returns the versions of the key at `at`.
     pub(super) fn at(&self, at: usize) -> Versions<'_> {
         Versions {
@@ -125,12 +129,7 @@ impl<'a> Versions<'a> {
         self.newest
     }
 
-    /// Loads the memory that [`VersionsMut::push`] reads beside the newest version.
-    pub(super) fn prefetch_older(self) {
-        std::hint::black_box(self.older().map(Older::len));
-    }
-
-    fn older(self) -> Option<&'a Older> {
+    pub(super) fn older(self) -> Option<&'a Older> {
         Some(&self.list.older[self.list.older_index(self.at)?])
     }
 
@@ -145,6 +144,10 @@ impl<'a> Versions<'a> {
             return Some(self.newest);
         }
         let older = self.older()?;
+        // Events are read soon after their write, and each step of a search would wait for memory.
+        if let Some(last) = older.back().filter(|last| last.revision() == revision) {
+            return Some(last);
+        }
         let at = older
             .binary_search_by_key(&revision, Record::revision)
             .ok()?;
@@ -169,6 +172,9 @@ impl<'a> Versions<'a> {
             return Some(self.newest);
         }
         let older = self.older()?;
+        if let Some(last) = older.back().filter(|last| last.main() <= main) {
+            return Some(last);
+        }
         let after = older.partition_point(|record| record.main() <= main);
         older.get(after.checked_sub(1)?)
     }
@@ -189,7 +195,7 @@ impl<'a> Versions<'a> {
 
     /// Returns the version written first of those that are held.
     pub(super) fn oldest(self) -> &'a Record {
-        self.all().next().expect("there is at least one")
+        self.older().map_or(self.newest, |older| &older[0])
     }
 }
 

@@ -6,7 +6,9 @@ use kontiki_engine::keyspace::TruncateJob;
 use kontiki_engine::keyspace::apply::{ApplyJob, ApplyResponse};
 use kontiki_engine::keyspace::range::RangeJob;
 use kontiki_engine::keyspace::request::*;
-use kontiki_engine::keyspace::steps::{DELETE_STEPS, RECLAIM_STEPS, Steps, TRUNCATE_STEPS};
+use kontiki_engine::keyspace::steps::{
+    DELETE_STEPS, RECLAIM_STEPS, SWEEP_STEPS, Steps, TRUNCATE_STEPS,
+};
 
 use super::rig::{Rig, Write, archive, effects};
 
@@ -165,8 +167,11 @@ fn delete_a_million_keys() {
     rig.write(Write::Compact(head + 1)).expect("current");
     rig.keyspace.commit(rig.keyspace.applied_index());
     let reclaiming = slices(|| !rig.keyspace.reclaim(&mut Steps::new(STEPS)));
+    // A sweep frees two versions of each key and removes it. Then two changes are dropped.
+    let steps = KEYS * (2 * SWEEP_STEPS + RECLAIM_STEPS + 2);
+    let slice_max = STEPS + SWEEP_STEPS + RECLAIM_STEPS;
     assert!(
-        full(2 * KEYS, RECLAIM_STEPS).contains(&reclaiming),
+        (steps / slice_max..=steps.div_ceil(STEPS) + 1).contains(&reclaiming),
         "{reclaiming} slices"
     );
     assert_eq!(rig.keyspace.reclaimed_through(), head + 1);

@@ -8,7 +8,7 @@ use kontiki_engine::base::limits::{RECLAIM_UNPAID_CHANGES_MAX, SLICE_STEPS_MAX};
 use kontiki_engine::keyspace::request::{
     DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
-use kontiki_engine::keyspace::steps::{PUT_STEPS, RECLAIM_STEPS};
+use kontiki_engine::keyspace::steps::{PUT_STEPS, RECLAIM_STEPS, SWEEP_STEPS};
 use kontiki_engine::keyspace::{KEY_OVERHEAD_BYTES, VERSION_OVERHEAD_BYTES};
 use kontiki_engine::shard::checkpoints::CheckpointLimits;
 use kontiki_engine::shard::event::{Answer, Event, Request, Response, WriteRequest};
@@ -133,6 +133,7 @@ fn busy(settings: Settings, load: &mut Load) -> Driver {
 fn turn(driver: &mut Driver, load: &mut Load) {
     let before = (driver.shard.keyspace().head_revision(), load.held(driver));
     let answered = driver.shard.keyspace().committed_revision() as u64;
+    let swept_before = driver.shard.keyspace().tally().swept;
     driver.begin_turn();
     if load.revisions < answered + QUEUED / load.puts {
         driver.ask(load.requests(QUEUED / load.puts));
@@ -147,7 +148,8 @@ fn turn(driver: &mut Driver, load: &mut Load) {
     if load.puts == 1 {
         let written = (driver.shard.keyspace().head_revision() - before.0) as usize;
         let freed = (before.1 as usize + written) - load.held(driver) as usize;
-        let steps = written * PUT_STEPS + freed * RECLAIM_STEPS;
+        let swept = (driver.shard.keyspace().tally().swept - swept_before) as usize;
+        let steps = written * PUT_STEPS + (freed - swept) * RECLAIM_STEPS + swept * SWEEP_STEPS;
         assert!(
             steps <= SLICE_STEPS_MAX + SLICE_STEPS_MAX / 32,
             "a turn of {steps} steps: {written} versions written, {freed} freed"
@@ -172,6 +174,8 @@ fn leader_keeps_up() {
     };
     check(Load::new(500, 8_000, 500), 60_000);
     check(Load::new(500, 500, 10), 40_000);
+    // Too many keys for a sweep.
+    check(Load::new(20_000, 8_000, 500), 80_000);
     let transactions = Load {
         puts: 128,
         ..Load::new(512, 1, 0)
@@ -328,9 +332,10 @@ fn is_small(answer: &Answer) -> bool {
 /// and there is always something to free.
 #[test]
 fn physical_compaction_ends() {
-    let mut load = Load::new(500, 1_000, 0);
+    // A sweep would catch up between two compactions.
+    let mut load = Load::new(12_000, 1_000, 0);
     let mut driver = busy(settings(), &mut load);
-    while load.revisions < 30_000 {
+    while load.revisions < 42_000 {
         turn(&mut driver, &mut load);
         driver.answers.clear();
     }
@@ -349,6 +354,29 @@ fn physical_compaction_ends() {
     let through = driver.shard.keyspace().reclaimed_through();
     let floor = driver.shard.keyspace().compacted_revision();
     assert!((asked_at as i64..floor).contains(&through), "{through}");
+}
+
+/// Goal: a sweep ends although full turns add new keys ahead of it.
+#[test]
+fn sweep_overtakes_new_keys() {
+    let mut load = Load::new(500, u64::MAX, 0);
+    let mut driver = busy(settings(), &mut load);
+    driver.ask(load.requests(4_000));
+    driver.settle();
+    load.keys = u64::MAX;
+    let mut requests = vec![compact(load.revisions + 1, true)];
+    requests.extend(load.requests(QUEUED));
+    driver.begin_turn();
+    let number = driver.ask(requests)[0];
+    driver.end_turn();
+    while driver.take(number).is_none() {
+        assert!(load.revisions < 30_000, "the sweep does not end");
+        driver.begin_turn();
+        driver.ask(load.requests(200));
+        while driver.perform_one() {}
+        driver.end_turn();
+    }
+    assert_eq!(driver.shard.keyspace().tally().swept, 3_999);
 }
 
 /// Goal: a leader compacts by itself, and keeps the history that it is told to keep.

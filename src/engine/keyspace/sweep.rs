@@ -1,0 +1,71 @@
+//! Reclaim in the order of the keys, for a compaction that has more changes than the keyspace has keys.
+//!
+//! A walk through the history searches the index for each change, in cold memory. A sweep visits each key once, and frees
+//! the same versions. The walk then only drops the changes.
+
+use std::ops::{Bound, ControlFlow};
+
+use super::prefetch::PREFETCH_KEYS_MAX;
+use super::record::{Key, Record};
+use super::span::Span;
+use super::steps::{RECLAIM_STEPS, SWEEP_STEPS, Steps};
+use super::{Keyspace, version_bytes};
+
+/// A sweep in progress.
+#[derive(Debug)]
+pub(super) struct Sweep {
+    /// Of the versions below this main revision, each key keeps only the last one, and only if that is a value.
+    pub(super) below: i64,
+    /// Keys that may have such versions left.
+    rest: Span,
+}
+
+impl Sweep {
+    pub(super) fn new(below: i64) -> Sweep {
+        let (start, end) = (Bound::Unbounded, Bound::Unbounded);
+        let rest = Span { start, end };
+        Sweep { below, rest }
+    }
+
+    /// Frees versions for the rest of the slice. Returns whether the sweep is complete.
+    pub(super) fn run(&mut self, keyspace: &mut Keyspace, steps: &mut Steps) -> bool {
+        let is_below = |record: &Record| record.main() < self.below;
+        let (mut stopped, mut deleted) = (None, Vec::<Key>::new());
+        keyspace.keys.scan_mut(&self.rest, |key, versions| {
+            for count in 0_usize.. {
+                if steps.spent() {
+                    stopped = Some(key.clone());
+                    return ControlFlow::Break(());
+                }
+                let held = versions.held();
+                if count.is_multiple_of(PREFETCH_KEYS_MAX) {
+                    let next = held.all().take(PREFETCH_KEYS_MAX + 1);
+                    next.for_each(Record::prefetch);
+                }
+                let is_superseded = held.all().nth(1).is_some_and(is_below);
+                let is_deletion = is_below(held.oldest()) && !held.oldest().is_live();
+                steps.take_many(SWEEP_STEPS);
+                if !(is_superseded || is_deletion) {
+                    break;
+                }
+                let Some(record) = versions.pop_oldest() else {
+                    steps.take_many(RECLAIM_STEPS);
+                    deleted.push(key.clone());
+                    break;
+                };
+                keyspace.size_bytes -= version_bytes(record.value());
+                keyspace.tally.reclaimed += 1;
+                keyspace.tally.swept += 1;
+            }
+            ControlFlow::Continue(())
+        });
+        // A scan cannot remove keys.
+        for key in deleted {
+            keyspace.drop_oldest(key.bytes(), |_, _| true);
+        }
+        if let Some(key) = &stopped {
+            self.rest.resume_at(key.bytes());
+        }
+        stopped.is_none()
+    }
+}
