@@ -181,6 +181,11 @@ impl<'a> Record<'a> {
         Ok((Record::parsed(header, record), rest))
     }
 
+    /// Returns the archive of a record that this process has encoded or parsed.
+    pub(crate) fn trusted_body(record: &[u8]) -> &[u8] {
+        &record[RECORD_HEADER_BYTES..][..u32_at(record, LENGTH_OFFSET) as usize]
+    }
+
     /// The record in `bytes`, of which [`Self::parse`] has returned this header before.
     ///
     /// # Panics

@@ -170,7 +170,8 @@ pub fn check(request: pb::WatchCreateRequest) -> Result<Wanted, WatchRefusal> {
 pub struct EncodedEvent {
     /// Main revision.
     pub revision: i64,
-    field: Rc<[u8]>,
+    /// A shared slice would take another copy.
+    field: Rc<Vec<u8>>,
 }
 
 impl EncodedEvent {

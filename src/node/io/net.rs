@@ -457,6 +457,20 @@ impl AsyncWrite for TcpStream {
         })
     }
 
+    /// Sends the records of TLS with one system call.
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        pieces: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        match pieces {
+            [only] => self.poll_write(cx, only),
+            _ => self.poll_send(cx, |socket| {
+                socket.send_vectored_with_flags(pieces, libc::MSG_NOSIGNAL)
+            }),
+        }
+    }
+
     /// Does nothing, because writes go to the kernel at once.
     fn poll_flush(self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))

@@ -19,8 +19,10 @@ pub(super) struct Records {
     connection: Connection,
     /// Plain bytes that are encrypted, and that the caller has not been told are sent.
     unreported_bytes: usize,
-    /// Buffer for reads; empty between them.
+    /// Bytes of the last read from the socket.
     received: Vec<u8>,
+    /// Part of them that the library has.
+    taken_bytes: usize,
 }
 
 impl Records {
@@ -39,6 +41,7 @@ impl Records {
             connection,
             unreported_bytes: 0,
             received: Vec::new(),
+            taken_bytes: 0,
         };
         (stream, records)
     }
@@ -64,8 +67,8 @@ impl Records {
         Ok(())
     }
 
-    /// Appends plain bytes to `buffer`. Zero is the end of the stream. Frames have their own length and checksum, so
-    /// an end without TLS's notice is no error.
+    /// Appends plain bytes to the spare capacity of `buffer`, because growing it would copy a whole frame. Zero is the end
+    /// of the stream. Frames have their own length and checksum, so an end without TLS's notice is no error.
     pub(super) fn poll_receive(
         &mut self,
         cx: &mut Context<'_>,
@@ -73,41 +76,37 @@ impl Records {
         buffer: &mut Vec<u8>,
     ) -> Poll<io::Result<usize>> {
         let before = buffer.len();
-        // The handshake may have read further.
-        let mut has_ended = self.take_plain(buffer);
-        while buffer.len() == before && !has_ended {
-            self.received.clear();
-            self.received.reserve_exact(READ_BYTES);
-            has_ended = ready!(stream.poll_receive(cx, &mut self.received))? == 0;
-            let received = std::mem::take(&mut self.received);
-            let mut rest = &received[..];
-            while !rest.is_empty() && !has_ended {
-                self.connection.read_tls(&mut rest)?;
-                let processed = self.connection.process_new_packets();
-                processed.map_err(explain)?;
-                has_ended = self.take_plain(buffer);
+        while self.take_plain(buffer) {
+            if self.taken_bytes == self.received.len() {
+                if buffer.len() > before {
+                    break;
+                }
+                self.taken_bytes = 0;
+                self.received.clear();
+                self.received.reserve_exact(READ_BYTES);
+                if ready!(stream.poll_receive(cx, &mut self.received))? == 0 {
+                    break;
+                }
             }
-            self.received = received;
+            let mut rest = &self.received[self.taken_bytes..];
+            self.taken_bytes += self.connection.read_tls(&mut rest)?;
+            self.connection.process_new_packets().map_err(explain)?;
         }
         Poll::Ready(Ok(buffer.len() - before))
     }
 
-    /// Returns whether the peer has ended the stream.
+    /// Moves decrypted bytes to `buffer`. Returns false if they do not all fit, or if the peer has ended the stream.
     fn take_plain(&mut self, buffer: &mut Vec<u8>) -> bool {
         let mut reader = self.connection.reader();
         while let Ok(plain) = reader.fill_buf() {
-            let count = plain.len();
+            let count = plain.len().min(buffer.capacity() - buffer.len());
             if count == 0 {
-                return true;
+                return false;
             }
-            // A buffer for a long frame must not double for the first bytes of the next one.
-            if buffer.capacity() - buffer.len() < count {
-                buffer.reserve_exact(READ_BYTES);
-            }
-            buffer.extend_from_slice(plain);
+            buffer.extend_from_slice(&plain[..count]);
             reader.consume(count);
         }
-        false
+        true
     }
 }
 

@@ -88,9 +88,7 @@ impl Appender {
     /// The archive of an entry, as long as it is staged and not handed out.
     #[must_use]
     pub fn staged_body(&self, staged: &Staged) -> Option<&[u8]> {
-        let record = self.staged_record(staged)?;
-        let (record, _) = Record::parse(record).expect("what is staged holds");
-        Some(record.body)
+        self.staged_record(staged).map(Record::trusted_body)
     }
 
     /// Size of every segment.

@@ -10,6 +10,7 @@ use kontiki_engine::shard::event::{Caller, Header};
 use kontiki_engine::shard::watch::{Delivery, WatchCursor};
 use kontiki_etcd::api::status::Status;
 use kontiki_etcd::api::watch::{self, EncodedEvent, EncodedHeader, Frames, Wanted};
+use smallvec::SmallVec;
 
 use super::memory::fits_share;
 use super::pins::Pins;
@@ -223,15 +224,18 @@ impl LastHeader {
     }
 }
 
+/// Most rounds have one event, and need no allocation.
+type PerEvent<T> = SmallVec<[T; 1]>;
+
 /// Events of a round or of a response of the shard, each encoded at most once in each form.
 pub(super) struct Encoded<'a> {
     pub(super) events: &'a [Event],
-    plain: Vec<Option<EncodedEvent>>,
-    with_previous: Vec<Option<EncodedEvent>>,
+    plain: PerEvent<Option<EncodedEvent>>,
+    with_previous: PerEvent<Option<EncodedEvent>>,
     /// Events for the watch at hand.
-    chosen: Vec<EncodedEvent>,
+    chosen: PerEvent<EncodedEvent>,
     /// Their places in `events`.
-    places: Vec<usize>,
+    places: PerEvent<usize>,
     header: LastHeader,
 }
 
@@ -239,10 +243,10 @@ impl Encoded<'_> {
     pub(super) fn new(events: &[Event]) -> Encoded<'_> {
         Encoded {
             events,
-            plain: Vec::new(),
-            with_previous: Vec::new(),
-            chosen: Vec::new(),
-            places: Vec::new(),
+            plain: PerEvent::new(),
+            with_previous: PerEvent::new(),
+            chosen: PerEvent::new(),
+            places: PerEvent::new(),
             header: LastHeader::default(),
         }
     }
