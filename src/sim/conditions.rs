@@ -252,6 +252,7 @@ impl Conditions {
             log_bytes_max: dice.between(log_bytes_max / 30, log_bytes_max),
             states_bytes_max: [0, 50_000, u64::MAX][dice.place(3)],
             is_log_in_memory: Dice::new(seed, 14).below(8) == 0,
+            grows_with_state: Dice::new(seed, 15).below(4) == 0,
         };
         let segment_size_bytes = [64, 128, 256, 1_024][dice.place(4)] * 1_024;
         checkpoints.log_bytes_max = checkpoints.log_bytes_max.max(4 * segment_size_bytes);

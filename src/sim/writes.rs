@@ -15,6 +15,8 @@ use super::trace::What;
 
 /// Interval between attempts to make a segment on a full disk.
 const ROOM_RETRY: Duration = Duration::from_millis(500);
+/// Most free space that a disk reports.
+const LOG_ROOM_BYTES_MAX: u64 = 20_000_000;
 /// Time to make a segment.
 const PREPARE_TIME: Duration = Duration::from_millis(5);
 /// Time to write a block of a checkpoint.
@@ -220,6 +222,8 @@ impl Cluster {
         process.waiting_for_room = None;
         member.disk.prepare(segment);
         let salt = self.dice.number().max(1);
+        // Other users of the disk make its room vary.
+        process.shard.set_log_room(salt % LOG_ROOM_BYTES_MAX);
         self.line(number, What::Prepared { segment: segment.0 });
         let prepared = PreparedSegment {
             sequence: segment,

@@ -124,8 +124,6 @@ pub const CORE_STUCK: Duration = Duration::from_secs(30);
 pub const DISK_REQUESTS_MAX: usize = 1_024;
 /// Recycled segments that are always kept for reuse.
 pub const SEGMENTS_RECYCLED_MIN: usize = 2;
-/// Recycled segments that are kept for [`RECYCLED_KEPT`], at most.
-pub const SEGMENTS_RECYCLED_MAX: usize = (LOG_BYTES_MAX / SEGMENT_SIZE_BYTES) as usize;
 /// Time after which a recycled segment without use is removed.
 pub const RECYCLED_KEPT: Duration = Duration::from_mins(2);
 /// Free space of the disk below which recycled segments are removed at once.
@@ -228,6 +226,9 @@ pub const LOG_BYTES_MAX: u64 = 2 * 1_024 * MIB;
 pub const LOG_BYTES_PER_CHECKPOINT_MIN: u64 = 512 * MIB;
 /// Size of the log between two checkpoints, as a multiple of the state's size.
 pub const LOG_PER_STATE: u64 = 4;
+/// Size of the log of a large state, as a multiple of its checkpoint's size. A longer log costs fewer writes, and a
+/// longer restart.
+pub const LOG_PER_CHECKPOINT: u64 = 2;
 /// Room on the disk that is reserved for the next checkpoint beyond what it needs now.
 pub const CHECKPOINT_RESERVE_HEADROOM_BYTES: u64 = 8 * MIB;
 /// Between a checkpoint that could not be written and the next attempt.

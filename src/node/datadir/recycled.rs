@@ -13,8 +13,7 @@ use std::time::Duration;
 
 use kontiki_engine::base::Instant;
 use kontiki_engine::base::limits::{
-    RECYCLED_FREE_PAUSE, RECYCLED_KEPT, RECYCLED_ROOM_BYTES_MIN, SEGMENTS_RECYCLED_MAX,
-    SEGMENTS_RECYCLED_MIN,
+    RECYCLED_FREE_PAUSE, RECYCLED_KEPT, RECYCLED_ROOM_BYTES_MIN, SEGMENTS_RECYCLED_MIN,
 };
 use rustix::fs::statvfs;
 
@@ -46,6 +45,8 @@ pub(super) struct Recycled {
     kept: VecDeque<Kept>,
     /// File without a name that still takes space.
     removed: Option<File>,
+    /// Time at which the log last asked for a file.
+    taken_at: Instant,
     is_in_memory: bool,
 }
 
@@ -66,6 +67,7 @@ impl Recycled {
             has_warned: false,
             kept: kept.collect(),
             removed: None,
+            taken_at: now,
             is_in_memory: false,
         }
     }
@@ -124,7 +126,18 @@ impl Recycled {
     /// Returns the newest file, so that the files which the log does not use grow old.
     pub(super) fn take(&mut self, now: Instant) -> Option<Kept> {
         self.rename_leaving(now);
+        self.taken_at = now;
         self.kept.pop_back()
+    }
+
+    /// Returns the free space of the disk, plus that of the files for reuse.
+    pub(super) fn room_bytes(&self, segment_size_bytes: u64) -> u64 {
+        let kept_bytes = self.kept.len() as u64 * segment_size_bytes;
+        self.free_bytes().saturating_add(kept_bytes)
+    }
+
+    fn free_bytes(&self) -> u64 {
+        statvfs(&self.directory).map_or(0, |space| space.f_bavail.saturating_mul(space.f_frsize))
     }
 
     /// Frees the rest of a removed file at once. Returns whether there was such a file.
@@ -143,14 +156,11 @@ impl Recycled {
         if self.kept.len() <= self.kept_min() && self.removed.is_none() {
             return None;
         }
-        let room_bytes = statvfs(&self.directory)
-            .map_or(0, |space| space.f_bavail.saturating_mul(space.f_frsize));
-        self.free_step_with(room_bytes, now)
+        self.free_step_with(self.free_bytes(), now)
     }
 
     fn free_step_with(&mut self, room_bytes: u64, now: Instant) -> Option<Duration> {
-        let is_urgent =
-            room_bytes < RECYCLED_ROOM_BYTES_MIN || self.kept.len() > SEGMENTS_RECYCLED_MAX;
+        let is_urgent = room_bytes < RECYCLED_ROOM_BYTES_MIN;
         if let Some(file) = &self.removed {
             // After an error, closing the file frees the rest.
             if !bulk::shrink_step(file, 0).unwrap_or(false) {
@@ -163,7 +173,11 @@ impl Recycled {
                 (false, true) => Duration::ZERO,
                 (false, false) => RECYCLED_KEPT,
             };
-            let is_surplus = |kept: &mut Kept| has_spare && now.since(kept.since) >= age_max;
+            // A long log needs a long time to use its files again. While it does, they age only until the last recycling.
+            let is_busy = !self.is_in_memory && now.since(self.taken_at) < RECYCLED_KEPT;
+            let newest = self.kept.back().filter(|_| is_busy);
+            let until = newest.map_or(now, |newest| newest.since);
+            let is_surplus = |kept: &mut Kept| has_spare && until.since(kept.since) >= age_max;
             let oldest = self.kept.pop_front_if(is_surplus)?;
             self.remove(&oldest.path);
         }
@@ -227,12 +241,33 @@ mod tests {
     /// Goal: files stay while they are young and the disk has room. Otherwise only the least number stays.
     #[test]
     fn surplus_is_removed() {
-        let (least, most) = (SEGMENTS_RECYCLED_MIN, SEGMENTS_RECYCLED_MAX);
+        let least = SEGMENTS_RECYCLED_MIN;
         check(8, RECYCLED_KEPT / 2, RECYCLED_ROOM_BYTES_MIN, 8);
         check(8, RECYCLED_KEPT, RECYCLED_ROOM_BYTES_MIN, least);
         check(8, Duration::ZERO, RECYCLED_ROOM_BYTES_MIN - 1, least);
-        check(most + 3, Duration::ZERO, u64::MAX, most);
         check(1, RECYCLED_KEPT, 0, 1);
+    }
+
+    /// Goal: a log that takes a file now and then keeps them all. Those that its next checkpoint finds unused are removed.
+    #[test]
+    fn busy_log_keeps_its_files() {
+        let root = tempfile::tempdir().expect("a directory");
+        let mut now = Instant::default();
+        let mut recycled = Recycled::find(root.path(), now);
+        for numbers in [0..50, 50..62] {
+            let count = numbers.len();
+            for number in numbers {
+                let path = root.path().join(format!("{number}.wal"));
+                std::fs::write(&path, "commits").expect("written");
+                recycled.add(path, now);
+            }
+            for taken in 1..=6 {
+                now = now + RECYCLED_KEPT / 2;
+                while recycled.free_step_with(u64::MAX, now).is_some() {}
+                recycled.take(now).expect("kept");
+                assert_eq!(recycled.kept.len(), count - taken);
+            }
+        }
     }
 
     /// Goal: a file in memory waits for a moment, however little room there is, and is then removed.

@@ -9,6 +9,8 @@ use std::io;
 use std::num::NonZeroU64;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crossbeam::channel::{Receiver, RecvTimeoutError};
@@ -32,6 +34,8 @@ use crate::io::mmap::read_ahead;
 
 /// Pause between two attempts to make or write a segment on a full disk.
 pub(super) const SPACE_RETRY: Duration = Duration::from_secs(1);
+/// Longest time between two measurements of the free space, which other shards and programs use too.
+const ROOM_INTERVAL: Duration = Duration::from_secs(10);
 /// Free blocks that ext4 keeps for itself, even from root.
 const INTERNAL_BLOCKS_MAX: u64 = 4_096;
 /// File name of a segment that is being filled.
@@ -112,7 +116,10 @@ pub struct DiskSettings {
 
 /// Handle of a disk thread. Dropping it ends the thread after the queued requests.
 #[derive(Debug)]
-pub struct DiskThread(RequestThread<Request>);
+pub struct DiskThread {
+    thread: RequestThread<Request>,
+    room_bytes: Arc<AtomicU64>,
+}
 
 impl DiskThread {
     /// Starts the thread. It sends its responses to `answers`.
@@ -123,6 +130,8 @@ impl DiskThread {
         settings: DiskSettings,
         answers: mailbox::Sender<DiskResponse>,
     ) -> io::Result<DiskThread> {
+        let room_bytes = Arc::new(AtomicU64::new(0));
+        let measured = Arc::clone(&room_bytes);
         let thread = RequestThread::start("disk", DISK_REQUESTS_MAX, move |requests| {
             let worker = Worker {
                 recycled: Recycled::find(&settings.directory, Clock::new().now())
@@ -130,9 +139,15 @@ impl DiskThread {
                 settings,
                 answers,
             };
-            worker.run(requests);
+            worker.run(requests, &measured);
         });
-        thread.map(DiskThread)
+        thread.map(|thread| DiskThread { thread, room_bytes })
+    }
+
+    /// Returns the room for further segments at the last measurement: free space, and the recycled files.
+    #[must_use]
+    pub fn room_bytes(&self) -> u64 {
+        self.room_bytes.load(Ordering::Relaxed)
     }
 
     /// Requests segment `sequence` at `path`. An existing file of the right length is used as it is: the active segment
@@ -141,7 +156,7 @@ impl DiskThread {
     /// # Errors
     /// [`NotTaken`]: the queue is full.
     pub fn prepare(&self, sequence: u64, path: PathBuf) -> Result<(), NotTaken> {
-        self.0.request(Request::Prepare { sequence, path })
+        self.thread.request(Request::Prepare { sequence, path })
     }
 
     /// Recycles a segment that the log does not need. The oldest must come first, because a gap would be refused at the
@@ -150,7 +165,8 @@ impl DiskThread {
     /// # Errors
     /// [`NotTaken`]: the queue is full. Try again later.
     pub fn recycle(&self, path: PathBuf) -> Result<(), NotTaken> {
-        self.0.request(Request::Recycle { path })
+        // The request for the next segment must always fit.
+        self.thread.request_leaving_room(Request::Recycle { path })
     }
 }
 
@@ -161,12 +177,14 @@ struct Worker {
 }
 
 impl Worker {
-    fn run(mut self, requests: &Receiver<Request>) {
+    fn run(mut self, requests: &Receiver<Request>, room_bytes: &AtomicU64) {
         let _ = std::fs::remove_file(self.settings.directory.join(UNFINISHED));
         loop {
             let pause = self.recycled.free_step(Clock::new().now());
+            let room = self.recycled.room_bytes(self.settings.segment_size_bytes);
+            room_bytes.store(room, Ordering::Relaxed);
             let look = match self.recycled.is_settled() {
-                true => Duration::MAX,
+                true => ROOM_INTERVAL,
                 false => SPACE_RETRY,
             };
             match requests.recv_timeout(pause.unwrap_or(look)) {

@@ -192,6 +192,7 @@ impl Turns {
     #[must_use]
     pub fn new(mut core: ShardCore, peers: Box<dyn Peers>) -> Turns {
         core.shard.report_to(core.stats.activity.clone());
+        core.shard.set_log_room(core.disk.room_bytes());
         let group = Group::new(peers, core.clock, core.log_directory.clone());
         Turns {
             gathered: Gathered::default(),
@@ -494,6 +495,7 @@ impl Turns {
         if std::mem::take(&mut self.gathered.deadline) || tick {
             if tick {
                 self.measure_memory(now);
+                self.core.shard.set_log_room(self.core.disk.room_bytes());
                 self.bulk.expire(&mut self.effects.answers, now);
                 let retransmission_ms = crate::io::retransmission::shortest_ms();
                 self.core.shard.set_retransmission_ms(retransmission_ms);

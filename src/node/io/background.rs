@@ -125,6 +125,15 @@ impl<R: Send + 'static> RequestThread<R> {
         let requests = self.requests.as_ref().expect("open until dropped");
         requests.try_send(request).map_err(|_| NotTaken(self.name))
     }
+
+    /// Queues a request, unless it would take the last place in the queue.
+    pub(crate) fn request_leaving_room(&self, request: R) -> Result<(), NotTaken> {
+        let requests = self.requests.as_ref().expect("open until dropped");
+        if Some(requests.len() + 1) >= requests.capacity() {
+            return Err(NotTaken(self.name));
+        }
+        self.request(request)
+    }
 }
 
 impl<R> Drop for RequestThread<R> {

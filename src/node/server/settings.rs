@@ -7,7 +7,8 @@ use std::time::Duration;
 use kontiki_engine::base::FeatureLevel;
 use kontiki_engine::base::ShardId;
 use kontiki_engine::base::limits::{
-    DESCRIPTORS_RESERVED, LEASE_CHECKPOINT_INTERVAL, RECENT_ENTRIES_BYTES_MAX,
+    CHECKPOINT_PAYLOAD_BYTES_MIN, DESCRIPTORS_RESERVED, LEASE_CHECKPOINT_INTERVAL, LOG_BYTES_MAX,
+    RECENT_ENTRIES_BYTES_MAX,
 };
 use kontiki_engine::base::planted::Planted;
 use kontiki_engine::raft::Windows;
@@ -133,6 +134,9 @@ pub(super) fn shard_settings(
             payload_bytes_min: config.placement.checkpoint_payload_bytes,
             log_bytes_max: files
                 .log_bytes_max(config.placement.checkpoint_log_bytes, shard_budget_bytes),
+            grows_with_state: !files.log
+                && config.placement.checkpoint_log_bytes == LOG_BYTES_MAX
+                && config.placement.checkpoint_payload_bytes == CHECKPOINT_PAYLOAD_BYTES_MIN,
             states_bytes_max: budget_bytes,
             is_log_in_memory: files.log,
         },

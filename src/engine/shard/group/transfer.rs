@@ -236,7 +236,7 @@ impl Shard {
     }
 
     fn pace(&mut self, now: Instant) {
-        let share = self.storage.checkpoints.limits().log_bytes_max / 2;
+        let share = self.storage.log_bytes_max() / 2;
         let entry_bytes = self.storage.log.entry_bytes();
         let is_ahead = |transfer: &Transfer| {
             let Some(sending) = transfer.sending.as_ref().filter(|_| transfer.paced) else {

@@ -18,7 +18,8 @@ use std::time::Duration;
 
 use crate::base::limits::{
     CHECKPOINT_BLOCK_BYTES, CHECKPOINT_BLOCKS_WAITING_MAX, CHECKPOINT_PAYLOAD_BYTES_MIN,
-    CHECKPOINT_RETRY_SECONDS, LOG_BYTES_MAX, LOG_BYTES_PER_CHECKPOINT_MIN, LOG_PER_STATE,
+    CHECKPOINT_RETRY_SECONDS, LOG_BYTES_MAX, LOG_BYTES_PER_CHECKPOINT_MIN, LOG_PER_CHECKPOINT,
+    LOG_PER_STATE,
 };
 use crate::base::{Index, Instant};
 use crate::checkpoint::{CheckpointId, Origin, Source, Writer};
@@ -40,6 +41,8 @@ pub struct CheckpointLimits {
     pub payload_bytes_min: u64,
     /// Bytes of the log's segments, from which on a checkpoint is due however few entries are in them.
     pub log_bytes_max: u64,
+    /// Whether both limits rise with the size of the last checkpoint, as far as the disk has room.
+    pub grows_with_state: bool,
     /// Memory up to which a follower loads a received checkpoint beside its old state.
     pub states_bytes_max: u64,
     /// Whether the log is on a memory file system, where checkpoints are cheap and each segment takes memory.
@@ -51,6 +54,7 @@ impl Default for CheckpointLimits {
         CheckpointLimits {
             payload_bytes_min: CHECKPOINT_PAYLOAD_BYTES_MIN,
             log_bytes_max: LOG_BYTES_MAX,
+            grows_with_state: true,
             states_bytes_max: u64::MAX,
             is_log_in_memory: false,
         }
@@ -286,9 +290,27 @@ impl Storage {
         count as u64 * self.log.segment_size_bytes() > state_bytes / 2
     }
 
+    /// Returns the size of log that is worth another checkpoint like the last one, as far as the disk can spare it. The rest
+    /// of the disk is for a growing state, and for the log during that checkpoint.
+    fn log_allowance_bytes(&self) -> u64 {
+        let Checkpoints { limits, last, .. } = &self.checkpoints;
+        let Some(last) = last.filter(|_| limits.grows_with_state) else {
+            return 0;
+        };
+        let spared = last.size_bytes.saturating_add(limits.log_bytes_max);
+        let room = self.space.log_capacity_bytes.saturating_sub(spared);
+        room.min(LOG_PER_CHECKPOINT * last.size_bytes)
+    }
+
+    /// Returns the limit of the log's size that is in force.
+    pub(in crate::shard) fn log_bytes_max(&self) -> u64 {
+        let least = self.checkpoints.limits.log_bytes_max;
+        least.max(self.log_allowance_bytes())
+    }
+
     /// Whether the log must get shorter even if a follower needs it.
     pub(in crate::shard) fn log_is_too_long(&self) -> bool {
-        let is_long = self.log.log_size_bytes() > self.checkpoints.limits.log_bytes_max;
+        let is_long = self.log.log_size_bytes() > self.log_bytes_max();
         is_long || self.space.lacks_segment
     }
 }
@@ -356,9 +378,10 @@ impl Shard {
         let payload = self.storage.log.entry_bytes() - last_began.entry_bytes;
         let payload_min = limits
             .payload_bytes_min
-            .max(last.map_or(0, |last| last.size_bytes));
+            .max(last.map_or(0, |last| last.size_bytes))
+            .max(self.storage.log_allowance_bytes());
         // Without a segment more than at the last one, another would free nothing.
-        let log_is_long = self.storage.log.log_size_bytes() >= limits.log_bytes_max
+        let log_is_long = self.storage.log.log_size_bytes() >= self.storage.log_bytes_max()
             && self.storage.log.next_segment() > last_began.next_segment;
         let state = self.state.keyspace.size_bytes();
         let log_per_checkpoint = LOG_BYTES_PER_CHECKPOINT_MIN.max(LOG_PER_STATE * state);
@@ -377,7 +400,6 @@ impl Shard {
     /// The newest checkpoint, if it can be sent.
     pub(in crate::shard) fn checkpoint_to_send(&self) -> Option<ToSend> {
         let Checkpoints {
-            limits,
             last,
             last_began,
             unreadable,
@@ -388,7 +410,7 @@ impl Shard {
         let last =
             last.filter(|last| *unreadable != Some(last.id) && last.id.index >= *log_unreadable)?;
         let log_after = self.storage.log.entry_bytes() - last_began.entry_bytes;
-        let is_new = log_after <= limits.log_bytes_max / 2
+        let is_new = log_after <= self.storage.log_bytes_max() / 2
             || self.state.keyspace.committed_index() <= last.id.index
             || retry_at.is_some();
         Some(ToSend {

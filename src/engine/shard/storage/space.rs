@@ -33,6 +33,8 @@ pub(crate) struct DiskSpace {
     pub(in crate::shard) lacks_segment: bool,
     /// Set while the next checkpoint does not fit.
     pub(in crate::shard) lacks_checkpoint: bool,
+    /// Size at which the log would fill the disk; zero while it is unknown.
+    pub(in crate::shard) log_capacity_bytes: u64,
     /// Time since which requests that add data are refused.
     full_since: Option<Instant>,
     /// Whether leadership was handed over since then.
@@ -80,6 +82,17 @@ impl Storage {
 }
 
 impl Shard {
+    /// Notes the bytes by which the log could grow on its disk now.
+    pub fn set_log_room(&mut self, room_bytes: u64) {
+        let size_bytes = self.storage.log.log_size_bytes();
+        let measured = size_bytes.saturating_add(room_bytes);
+        let capacity = &mut self.storage.space.log_capacity_bytes;
+        // A transfer is paced to end within the limit that it began with.
+        if measured > *capacity || self.group.transfers.oldest().is_none() {
+            *capacity = measured;
+        }
+    }
+
     /// The alarms that this member shows: those of the cluster, and NOSPACE while its own disk or memory is full.
     ///
     /// That alarm is not replicated: it goes when there is room again, without a request.

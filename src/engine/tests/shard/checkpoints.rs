@@ -262,6 +262,46 @@ fn a_long_log_of_few_entries() {
     assert!((4..=16).contains(&taken), "{taken} checkpoints");
 }
 
+/// Goal: with a state of four times the log's limit, checkpoints write about half as much as the log. Without room on the
+/// disk, or with a fixed limit, the log keeps to that limit.
+#[test]
+fn checkpoints_grow_with_the_log() {
+    let run = |grows_with_state, room_bytes, value_bytes| {
+        let mut settings = small();
+        settings.checkpoints.log_bytes_max = 4 * SEGMENT_SIZE_BYTES;
+        settings.checkpoints.grows_with_state = grows_with_state;
+        let mut driver = Driver::start(Disk::default(), settings);
+        driver.shard.set_log_room(room_bytes);
+        for number in 0..16 * SEGMENT_SIZE_BYTES / VALUE_BYTES as u64 {
+            write(&mut driver, &format!("{number}"), VALUE_BYTES);
+        }
+        let (_, taken) = driver.call(Request::from(LocalRequest::Checkpoint));
+        assert!(taken.is_ok());
+        let end = driver.shard.log().next_segment().0 + 75;
+        let (mut count, mut longest) = (0, 0);
+        while driver.shard.log().next_segment().0 < end {
+            let last = driver.shard.last_checkpoint();
+            write(&mut driver, "key", value_bytes);
+            compact(&mut driver);
+            count += u32::from(driver.shard.last_checkpoint() != last);
+            longest = longest.max(driver.disk.log_size_bytes() / SEGMENT_SIZE_BYTES);
+        }
+        // Another program fills the disk.
+        driver.shard.set_log_room(0);
+        driver.tick();
+        driver.settle();
+        assert!(driver.disk.log_size_bytes() <= 6 * SEGMENT_SIZE_BYTES);
+        (count, longest)
+    };
+    for value_bytes in [1, VALUE_BYTES] {
+        assert_eq!(run(true, u64::MAX, value_bytes).0, 2);
+    }
+    let longest = |grows, segments: u64| run(grows, segments * SEGMENT_SIZE_BYTES, VALUE_BYTES).1;
+    assert!(longest(false, 1_000) <= 6);
+    assert!(longest(true, 20) <= 6);
+    assert!((10..=14).contains(&longest(true, 30)));
+}
+
 /// Goal: a small state in memory has two segments, the spare included, and takes one checkpoint for each.
 #[test]
 fn a_log_in_memory() {

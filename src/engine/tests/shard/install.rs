@@ -21,6 +21,7 @@ pub(crate) const LIMITS: CheckpointLimits = CheckpointLimits {
     log_bytes_max: 8 * SEGMENT_SIZE_BYTES,
     states_bytes_max: u64::MAX,
     is_log_in_memory: false,
+    grows_with_state: false,
 };
 /// No received state fits beside the old one.
 const TIGHT_LIMITS: CheckpointLimits = CheckpointLimits {
