@@ -24,13 +24,24 @@ impl CpuTime {
 
     /// Returns the CPU time of a process's running io_uring workers, which is part of [`CpuTime::of_process`].
     pub fn of_io_workers(pid: u32) -> io::Result<CpuTime> {
-        let mut sum = CpuTime::default();
+        Ok(CpuTime::of_threads(pid, "(iou-wrk-")?.unwrap_or_default())
+    }
+
+    /// Returns the CPU time of a process's thread with this name; `None` if it has no such thread.
+    pub fn of_thread(pid: u32, name: &str) -> io::Result<Option<CpuTime>> {
+        CpuTime::of_threads(pid, &format!("({name})"))
+    }
+
+    /// Adds the times of the threads whose `stat` file contains `pattern`.
+    fn of_threads(pid: u32, pattern: &str) -> io::Result<Option<CpuTime>> {
+        let mut sum: Option<CpuTime> = None;
         for task in fs::read_dir(format!("/proc/{pid}/task"))? {
             // A thread may exit between the listing and the reading.
             let Ok(stat) = fs::read_to_string(task?.path().join("stat")) else {
                 continue;
             };
-            if stat.contains("(iou-wrk-") {
+            if stat.contains(pattern) {
+                let sum = sum.get_or_insert_default();
                 let time = parse_stat(&stat)?;
                 sum.user += time.user;
                 sum.system += time.system;

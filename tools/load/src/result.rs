@@ -9,6 +9,7 @@ mod latency;
 pub(crate) mod machine;
 mod member;
 mod optimum;
+mod steady;
 mod watch_memory;
 
 use std::collections::BTreeMap;
@@ -21,11 +22,14 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use crate::workload::Kind;
+
 pub use figure::{Better, Figure};
 pub use latency::{LATENCY_NS_MAX, Latency, LatencyParts, Packed, PackedError, Summary};
 pub use machine::Machine;
 pub use member::{MemberResult, Reading};
 pub use optimum::Optimum;
+pub use steady::{CHECKPOINTS_MIN, Steady};
 pub use watch_memory::WatchMemory;
 
 /// Version of the file format. A file of a later version is refused.
@@ -108,6 +112,9 @@ pub struct RunResult {
     /// Memory of idle watches, if measured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub watch_memory: Option<WatchMemory>,
+    /// Work of the members, if the run is a steady load.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub steady: Option<Steady>,
     /// Warnings for the reader, for example a failed check of the responses.
     #[serde(default)]
     pub notes: Vec<String>,
@@ -379,6 +386,7 @@ impl RunResult {
             optimum: None,
             baseline: None,
             watch_memory: None,
+            steady: None,
             notes: Vec::new(),
             partial: None,
         }
@@ -408,8 +416,14 @@ impl RunResult {
         sum(errors.map(|(.., error)| error.count))
     }
 
+    /// Returns the kinds of operations in the totals. The events of a steady load are part of the cost of its puts.
+    fn counted(&self) -> impl Iterator<Item = &OpResult> {
+        let all = self.operations.iter();
+        all.filter(|done| self.steady.is_none() || done.name != Kind::Event.name())
+    }
+
     pub fn count(&self) -> u64 {
-        sum(self.operations.iter().map(OpResult::count))
+        sum(self.counted().map(OpResult::count))
     }
 
     pub fn errors(&self) -> u64 {
@@ -429,7 +443,7 @@ impl RunResult {
     /// Returns the latency of all kinds of operations together.
     pub fn latency(&self) -> Latency {
         let mut all = Latency::new();
-        for operation in &self.operations {
+        for operation in self.counted() {
             all.add(&operation.latency);
         }
         all
@@ -526,6 +540,8 @@ impl RunResult {
         }
         member::append(&mut self.members, &next.members, f64::from(offset));
         self.generator = self.generator.plus(next.generator);
+        let both = self.steady.as_ref().zip(next.steady.as_ref());
+        self.steady = both.map(|(own, next)| own.plus(next));
         self.steps.extend(next.steps.iter().cloned());
         self.notes.extend(next.notes.iter().cloned());
         if self.partial.is_none() {

@@ -10,6 +10,7 @@ mod program;
 mod proxy;
 mod start;
 mod throttle;
+mod tls;
 
 pub(crate) use control::wait_agreed;
 pub use kontiki_harness::cluster::{ClusterStatus, MemberStatus};
@@ -25,7 +26,7 @@ use thiserror::Error;
 
 use proxy::Proxies;
 
-use crate::wire::Endpoint;
+use crate::wire::{Access, Endpoint};
 
 /// Limit of members. etcd itself advises against more than seven.
 pub const MEMBERS_MAX: usize = 9;
@@ -78,6 +79,8 @@ pub enum ClusterError {
 #[derive(Debug)]
 pub struct Cluster {
     pub members: Members,
+    /// Credentials for the endpoints of a load.
+    pub(crate) access: Access,
     program: Program,
     proxies: Option<Proxies>,
 }
@@ -89,8 +92,12 @@ impl Cluster {
 
     /// Returns the client address of each member, for a load.
     pub(crate) fn endpoints(&self) -> Vec<Endpoint> {
-        let addresses = self.members.addresses().into_iter();
-        addresses.map(Endpoint::from).collect()
+        let endpoints = self.members.options.iter().map(|member| Endpoint {
+            tls: member.tls_port.is_some(),
+            port: member.tls_port.unwrap_or(member.client_port),
+            ..member.client_address().into()
+        });
+        endpoints.collect()
     }
 
     /// Returns the process ids of the running members, in order.

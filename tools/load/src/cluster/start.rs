@@ -12,8 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use super::program::beside_this_executable;
 use super::proxy::Proxies;
-use super::{Cluster, ClusterError, Kind, Program, home, system};
+use super::{Cluster, ClusterError, Kind, Program, home, system, tls};
 use crate::flags::duration;
+use crate::wire::Access;
 
 /// Number of log lines in the error of a failed start.
 const SHOWN_LINES_MAX: usize = 2;
@@ -105,6 +106,7 @@ impl Servers {
             placement: self.placement,
             settings: None,
             proxied: false,
+            has_tls: false,
             flags: flags.split_whitespace().map(str::to_owned).collect(),
         })
     }
@@ -130,6 +132,8 @@ pub struct ClusterOptions {
     pub settings: Option<Settings>,
     /// Whether members connect through proxies, for [`Cluster::isolate`] and [`Cluster::delay`].
     pub proxied: bool,
+    /// Whether the load and the peers use TLS.
+    pub has_tls: bool,
     /// Further flags of the server.
     pub flags: Vec<String>,
 }
@@ -139,6 +143,10 @@ impl Cluster {
     /// All members end with the calling thread at the latest, even if this program is killed.
     pub fn start(options: &ClusterOptions) -> Result<Cluster, ClusterError> {
         let mut members = prepare(options)?;
+        let access = match options.has_tls {
+            true => tls::prepare(&mut members).map_err(system("preparing TLS"))?,
+            false => Access::default(),
+        };
         let proxies = options
             .proxied
             .then(|| Proxies::start(&mut members.options));
@@ -148,6 +156,7 @@ impl Cluster {
         members.set_initial_cluster();
         let mut cluster = Cluster {
             members,
+            access,
             program: options.program.clone(),
             proxies,
         };
@@ -253,6 +262,7 @@ mod tests {
             placement: Placement::Spread,
             settings: None,
             proxied: false,
+            has_tls: false,
             flags: Vec::new(),
         };
         let members = prepare(&options).expect("a member");

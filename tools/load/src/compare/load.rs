@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::point::{
-    ClosedLoop, Connections, Data, FanOut, HIGHEST_IN_FLIGHT, OpenLoop, Operation, Pace,
+    ClosedLoop, Connections, Data, FanOut, HIGHEST_IN_FLIGHT, OpenLoop, Operation, Pace, SteadyLoad,
 };
 use crate::shape::Shape;
 use crate::workload::{KUBE_MIX, Kind, STAMP_BYTES, WorkloadSpec};
@@ -70,6 +70,21 @@ impl Load {
             },
             connections,
         )
+    }
+
+    /// Returns a steady load. `rate` applies if the point has no pace.
+    pub(super) fn of_steady(point: &SteadyLoad, rate: f64, data: &Data) -> Load {
+        let workload = WorkloadSpec {
+            fill: true,
+            watchers: data.watchers,
+            ..workload(Kind::Put, data.keys, true, data)
+        };
+        let (shape, in_flight) = match point.pace {
+            Some(Pace::InFlight(in_flight)) => (Shape::Closed { in_flight }, in_flight),
+            Some(Pace::PerSecond(rate)) => (Shape::steady(rate.into()), HIGHEST_IN_FLIGHT),
+            None => (Shape::steady(rate), HIGHEST_IN_FLIGHT),
+        };
+        Load::new(workload, shape, point.connections.count(in_flight))
     }
 
     /// Returns the load of `leases_per_second`, each with one key. They end at this rate, or last.

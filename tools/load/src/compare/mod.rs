@@ -11,26 +11,31 @@ mod load;
 mod optimum;
 mod point;
 mod side;
+mod steady;
 mod watch_memory;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use clap::builder::ArgPredicate;
 use thiserror::Error;
 
 use crate::cluster::{ClusterError, ClusterOptions, Kind, MEMBERS_MAX, Program, Servers};
 use crate::flags::{Failure, at_least, duration, within};
 use crate::output::note;
 use crate::progress::Progress;
+use crate::report::pairs::median;
 use crate::result::{Pairing, RunResult};
 use crate::run::RunError;
 
 use point::{
-    Connections, Data, IDLE_CLIENTS_MAX, IN_FLIGHT_MAX, Measure, Operation, Point, Rate, grid,
-    measured,
+    Connections, Data, IDLE_CLIENTS_MAX, IN_FLIGHT_MAX, Measure, Operation, Pace, Point, Rate,
+    SteadyLoad, grid, measured,
 };
 use side::{OTHERS_DETAIL, Side};
+use steady::SteadyFlags;
 
 const PAIRS_MAX: u32 = 1_000;
 /// Highest CPU usage of other processes in an undisturbed run, in percent of all CPUs.
@@ -40,10 +45,14 @@ const THEIRS: usize = 1;
 
 /// Command line of `kontiki-load compare`.
 #[derive(Clone, Debug, clap::Args)]
+#[command(mut_args = with_steady_default)]
 pub struct Spec {
     /// Compares a program with itself, to see the accuracy of the ratios.
     #[arg(long, value_name = "PROGRAM")]
     null: Option<Kind>,
+    /// Compares kontiki with this build of it instead of etcd. Both get --kontiki-flags.
+    #[arg(long, value_name = "PATH", conflicts_with = "null")]
+    other_kontiki: Option<PathBuf>,
     /// Operations to compare.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "put")]
     operations: Vec<Operation>,
@@ -68,9 +77,9 @@ pub struct Spec {
     /// Pairs of runs at each point.
     #[arg(long, default_value_t = 5)]
     pairs: u32,
-    /// Measured time of a run.
-    #[arg(long, value_parser = duration, default_value = "8s")]
-    duration: Duration,
+    /// Measured time of a run [default: 8s; with --steady 60s].
+    #[arg(long, value_parser = duration)]
+    duration: Option<Duration>,
     /// Time under load before the measurement.
     #[arg(long, value_parser = duration, default_value = "2s")]
     warm_up: Duration,
@@ -90,6 +99,20 @@ pub struct Spec {
     /// Further flags of etcd, separated by blanks.
     #[arg(long, default_value = "", allow_hyphen_values = true)]
     etcd_flags: String,
+    #[command(flatten)]
+    steady: SteadyFlags,
+}
+
+/// Adds the default that a flag has with --steady.
+fn with_steady_default(flag: clap::Arg) -> clap::Arg {
+    let default = match flag.get_id().as_str() {
+        "members" | "watchers" => "3",
+        "placement" => "free",
+        "in_flight" => "1000",
+        "keys" => "10000",
+        _ => return flag,
+    };
+    flag.default_value_if("steady", ArgPredicate::IsPresent, default)
 }
 
 impl Spec {
@@ -103,20 +126,56 @@ impl Spec {
         within("--idle-clients", self.idle_clients, 1..=IDLE_CLIENTS_MAX)?;
         at_least("--keys", self.data.keys, 1)?;
         at_least("--threads", self.threads, 1)?;
-        let side = |usual| match self.null.unwrap_or(usual) {
-            Kind::Kontiki => self.servers.options(Kind::Kontiki, &self.kontiki_flags),
-            Kind::Etcd => self.servers.options(Kind::Etcd, &self.etcd_flags),
+        if self.steady.is_on() {
+            self.steady.check()?;
+            at_least("--duration", self.duration(), Duration::from_secs(1))?;
+        }
+        if self.steady.needs_etcd() {
+            self.options(Kind::Etcd)
+                .map_err(|error| format!("--steady half needs etcd or --rate: {error}"))?;
+        }
+        let ours = self.options(self.null.unwrap_or(Kind::Kontiki))?;
+        let theirs = match &self.other_kontiki {
+            Some(path) => {
+                let missing = |_| format!("--other-kontiki: cannot run {}", path.display());
+                let program = Program::find(Kind::Kontiki, Some(path)).map_err(missing)?;
+                ClusterOptions {
+                    program,
+                    ..ours.clone()
+                }
+            }
+            None => self.options(self.null.unwrap_or(Kind::Etcd))?,
         };
-        Ok([side(Kind::Kontiki)?, side(Kind::Etcd)?])
+        Ok([ours, theirs])
+    }
+
+    fn options(&self, kind: Kind) -> Result<ClusterOptions, ClusterError> {
+        let flags = match kind {
+            Kind::Kontiki => &self.kontiki_flags,
+            Kind::Etcd => &self.etcd_flags,
+        };
+        let mut options = self.servers.options(kind, flags)?;
+        if self.steady.is_on() {
+            options.has_tls = true;
+            options.flags.insert(0, steady::QUOTA_FLAG.to_owned());
+        }
+        Ok(options)
+    }
+
+    fn duration(&self) -> Duration {
+        let seconds = if self.steady.is_on() { 60 } else { 8 };
+        self.duration.unwrap_or(Duration::from_secs(seconds))
     }
 
     /// Estimates the time under load of one run, for the time left.
     fn planned(&self, point: &Point) -> Duration {
-        let load = self.warm_up + self.duration;
+        let load = self.warm_up + self.duration();
         match point {
-            Point::Closed(_) | Point::OneClient | Point::WatchEvents(..) | Point::WatchMemory => {
-                load
-            }
+            Point::Closed(_)
+            | Point::OneClient
+            | Point::WatchEvents(..)
+            | Point::WatchMemory
+            | Point::Steady(_) => load,
             Point::Idle { .. } => self.idle_duration,
             // A closed loop finds the rate first, once for each pair or for each run.
             Point::Open(open) if open.rate == Rate::HighestOfTheirs => load * 3 / 2,
@@ -128,6 +187,11 @@ impl Spec {
     }
 
     fn points(&self) -> Vec<Point> {
+        if self.steady.is_on() {
+            return self
+                .steady
+                .points(&self.in_flight, self.connections[0], self.data.value_bytes);
+        }
         let mut points = match self.measures_only {
             true => Vec::new(),
             false => grid(&self.operations, &self.in_flight, &self.connections),
@@ -220,8 +284,12 @@ pub fn compare(spec: &Spec, sides: &[ClusterOptions; 2], stop: &Arc<AtomicBool>)
     };
     // Highest rate of the divisor, with the point and the pair for which it was found.
     let mut of_theirs = None;
+    let mut etcd_rates = Vec::new();
     let run = |index, point: &Point, pair| {
         let this = side(index, point.to_string(), pair);
+        if let Point::Steady(steady) = point {
+            return run_steady(&this, steady, &mut etcd_rates);
+        }
         let Point::Open(open) = point else {
             return this.run(point, 0.0);
         };
@@ -252,6 +320,46 @@ pub fn compare(spec: &Spec, sides: &[ClusterOptions; 2], stop: &Arc<AtomicBool>)
     outcome.error = run_all(spec, &names, stop, run, &mut outcome).err();
     note_others(&mut outcome.runs);
     outcome
+}
+
+/// Runs a steady load. `etcd_rates` collects the rates of etcd with the most puts in flight. If an open loop needs them
+/// and there are none, a short run of etcd comes first.
+fn run_steady(
+    side: &Side<'_>,
+    point: &SteadyLoad,
+    etcd_rates: &mut Vec<f64>,
+) -> Result<RunResult, CompareError> {
+    let pace = side
+        .spec
+        .in_flight
+        .iter()
+        .copied()
+        .max()
+        .map(Pace::InFlight);
+    if point.pace.is_none() && etcd_rates.is_empty() {
+        let saturated = Point::Steady(SteadyLoad { pace, ..*point });
+        let finder = Side {
+            spec: &Spec {
+                duration: Some(side.spec.duration().min(steady::SEARCH_TIME_MAX)),
+                ..side.spec.clone()
+            },
+            options: &side.spec.options(Kind::Etcd)?,
+            pairing: Pairing {
+                point: format!("to find the highest rate: {saturated}"),
+                side: Kind::Etcd.to_string(),
+                pair: side.pairing.pair,
+            },
+            stop: side.stop,
+        };
+        etcd_rates.push(highest_rate(&finder, &saturated)?);
+    }
+    let half = median(etcd_rates).unwrap_or(0.0) / 2.0;
+    let result = side.run(&Point::Steady(*point), half)?;
+    let is_saturated_etcd = point.pace == pace && side.options.program.kind == Kind::Etcd;
+    if is_saturated_etcd && result.partial.is_none() && result.count() > 0 {
+        etcd_rates.push(result.rate_per_second());
+    }
+    Ok(result)
 }
 
 /// Finds the highest rate of a side, by a closed loop on new members.

@@ -151,6 +151,15 @@ pub(super) enum Pace {
     InFlight(usize),
 }
 
+/// Puts to a filled store with watchers and compactions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct SteadyLoad {
+    /// `None` for half of etcd's highest rate.
+    pub(super) pace: Option<Pace>,
+    pub(super) connections: Connections,
+    pub(super) value_bytes: usize,
+}
+
 impl FanOut {
     pub(super) fn watchers(&self) -> u64 {
         self.keys * self.watchers_per_key
@@ -190,6 +199,7 @@ pub(super) enum Point {
     WatchMemory,
     /// Leases that end at rising rates, each beside the same load with lasting leases.
     LeaseExpiries(Connections),
+    Steady(SteadyLoad),
 }
 
 impl fmt::Display for Point {
@@ -210,6 +220,14 @@ impl fmt::Display for Point {
                 let connections = open.connections.count(HIGHEST_IN_FLIGHT);
                 let connections = counted(connections, "connection");
                 write!(f, "put, open loop at {rate}, {connections}")
+            }
+            Point::Steady(steady) => {
+                write!(f, "steady puts of {} B, ", steady.value_bytes)?;
+                match steady.pace {
+                    Some(Pace::InFlight(count)) => write!(f, "{count} in flight"),
+                    Some(Pace::PerSecond(rate)) => write!(f, "{rate}/s"),
+                    None => f.write_str("half of etcd's rate"),
+                }
             }
             Point::OneClient => f.write_str("put, one client at the leader"),
             Point::WatchEvents(fan_out, connections) => {
@@ -321,7 +339,7 @@ pub(super) struct Data {
     /// Keys of one range.
     #[arg(long, default_value_t = 100)]
     pub(super) range_keys: u64,
-    /// Number of watchers, all of one key.
+    /// Number of watchers, all of one key; with --steady, each of all keys.
     #[arg(long, default_value_t = 1_000)]
     pub(super) watchers: u64,
     /// Seed of all random choices.
@@ -334,7 +352,7 @@ impl Point {
     pub(super) fn operation(&self) -> Option<Operation> {
         match self {
             Point::Closed(closed) => Some(closed.operation),
-            Point::Open(_) | Point::OneClient => Some(Operation::Put),
+            Point::Open(_) | Point::OneClient | Point::Steady(_) => Some(Operation::Put),
             Point::WatchEvents(..) | Point::WatchedPuts(..) => Some(Operation::Watch),
             Point::LeaseExpiries(_) => Some(Operation::LeaseRenew),
             Point::Idle { .. } | Point::WatchMemory => None,

@@ -50,7 +50,7 @@ impl Side<'_> {
         }
         .measure(point, rate)?;
         let after = Shares::read(cluster)?;
-        if result.is_clean() {
+        if result.is_clean() && result.steady.is_none() {
             // The notes of a good run are of no interest in a comparison.
             result.notes.clear();
         }
@@ -59,9 +59,7 @@ impl Side<'_> {
         result.target.version.clone_from(&program.version);
         result.target.members = cluster.size() as u32;
         result.pairing = Some(self.pairing.clone());
-        for (index, server) in result.servers.iter_mut().enumerate() {
-            server.name = format!("{} {}", program.kind, index + 1);
-        }
+        self.name_servers(&mut result);
         let cpus = cluster.cpus();
         let cpu = |cpu: &Option<usize>| cpu.map_or("any".to_owned(), |cpu| cpu.to_string());
         let mut workers = 0.0;
@@ -93,6 +91,13 @@ impl Side<'_> {
         Ok(result)
     }
 
+    /// Gives each server of a result a name of its own.
+    pub(super) fn name_servers(&self, result: &mut RunResult) {
+        for (index, server) in result.servers.iter_mut().enumerate() {
+            server.name = format!("{} {}", self.options.program.kind, index + 1);
+        }
+    }
+
     /// Returns an error that fails this run, and not the whole comparison.
     pub(super) fn failed(&self, why: impl ToString) -> CompareError {
         CompareError::Marred {
@@ -111,6 +116,7 @@ impl Fresh<'_> {
         match point {
             Point::Closed(closed) => run(&closed.load(data)),
             Point::Open(open) => run(&open.load(rate, data)),
+            Point::Steady(steady) => self.steady(steady, rate),
             Point::OneClient => self.one_client(),
             Point::Idle { clients } => block_on(self.idle(*clients)).map_err(failed),
             Point::WatchMemory => block_on(self.idle_watches()).map_err(failed),
@@ -121,29 +127,35 @@ impl Fresh<'_> {
                 baseline::watched_puts(fan_out, *connections, data, run)
             }
             Point::LeaseExpiries(connections) => {
-                baseline::lease_expiries(*connections, data, spec.duration, run)
+                baseline::lease_expiries(*connections, data, spec.duration(), run)
             }
         }
     }
 
     fn load(&self, load: &Load) -> Result<RunResult, CompareError> {
-        let (spec, side) = (self.side.spec, self.side.pairing.side.clone());
+        let side = self.side.pairing.side.clone();
+        run::run(&self.plan(load), self.side.stop)
+            .map_err(|error| CompareError::Run { side, error })
+    }
+
+    pub(super) fn plan(&self, load: &Load) -> RunSpec {
+        let spec = self.side.spec;
         let mut workload = load.workload.clone();
         if workload.does(Kind::Expiry) {
             // Each thread sees the ends of its own leases.
             workload.watchers = spec.threads as u64;
         }
-        let planned = RunSpec {
-            label: side.clone(),
+        RunSpec {
+            label: self.side.pairing.side.clone(),
+            access: self.cluster.access.clone(),
             leader_only: load.leader_only,
             connections: load.connections,
             threads: spec.threads,
             warm_up: spec.warm_up.max(load.warm_up_min),
-            duration: spec.duration,
+            duration: spec.duration(),
             server_pids: self.cluster.pids(),
             ..RunSpec::new(self.cluster.endpoints(), workload, load.shape)
-        };
-        run::run(&planned, self.side.stop).map_err(|error| CompareError::Run { side, error })
+        }
     }
 
     /// Runs one client at the leader, and measures disk and network before and after it.

@@ -141,7 +141,7 @@ mod tests {
     /// Goal: only percentiles with too few samples are marked.
     #[test]
     fn few_samples() {
-        for (puts, marks) in [(5, 2), (299, 1), (300, 0)] {
+        for (puts, marks) in [(5, 2), (4_999, 1), (5_000, 0)] {
             let mut seen = Seen::default();
             seen.puts.acknowledged = puts;
             let text = format!("{:?}", facts(&seen, None));

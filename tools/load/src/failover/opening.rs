@@ -400,12 +400,12 @@ pub(super) mod tests {
             let notes = page.matches("1 of 1 p50 values").count();
             [in_tables, page.matches("ms*").count() - in_tables, notes]
         };
-        for count in [5, 6, 29, 30, 99, 100, 299, 300] {
-            let [p50, p90, p99] = [6, 30, 300].map(|needed| usize::from(count < needed));
+        for count in [5, 6, 29, 30, 99, 100, 4_999, 5_000] {
+            let [p50, p90, p99] = [6, 30, 5_000].map(|needed| usize::from(count < needed));
             let row = p50 + p90 + p99;
             let mut cell = cell(100, &vec![120; count], 0);
             // Below 100 trials, the second heat map shows the maximum.
-            let maps = p50 + usize::from((100..300).contains(&count));
+            let maps = p50 + usize::from((100..5_000).contains(&count));
             assert_eq!(marks(&cell), [p50 + row, maps, p50], "{count}");
             // Without a sweep, the page has five rows in milliseconds, and two strips.
             cell.elections_quiet = None;

@@ -21,7 +21,7 @@ pub use chart::Chart;
 pub use number::Unit;
 pub use table::{Cell, Columns, Table};
 
-const MARK_NOTE: &str = "* Too few samples: p50 needs 6 operations or trials in a run, p90 needs 30, p99 needs 300, and p99.9 needs 3,000.";
+const MARK_NOTE: &str = "* Too few samples: p50 needs 6 operations or trials in a run, p90 needs 30, and p99 and p99.9 need 5,000.";
 
 /// Result for people, rendered as text or as a page.
 #[derive(Clone, Debug, PartialEq)]

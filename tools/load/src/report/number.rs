@@ -76,10 +76,15 @@ pub fn time(ns: u64) -> String {
 /// Samples that must lie above a percentile.
 pub(super) const SAMPLES_ABOVE_MIN: f64 = 3.0;
 
+/// Samples that p99 and higher percentiles need. Slow operations come in bursts, so a few of them may be one stall.
+pub(super) const TAIL_SAMPLES_MIN: u64 = 5_000;
+
 /// Returns whether `count` samples are too few for a quantile: fewer than three lie above it. The true value then exceeds
-/// even the maximum in about one run of twenty, or more often.
+/// even the maximum in about one run of twenty, or more often. From p99 on, fewer than 5,000 are also too few.
 pub fn lacks_samples(count: u64, quantile: f64) -> bool {
-    count > 0 && quantile < 1.0 && count < (SAMPLES_ABOVE_MIN / (1.0 - quantile)).round() as u64
+    let needed = (SAMPLES_ABOVE_MIN / (1.0 - quantile)).round() as u64;
+    let is_short_tail = quantile >= 0.99 && count < TAIL_SAMPLES_MIN;
+    count > 0 && quantile < 1.0 && (count < needed || is_short_tail)
 }
 
 /// Formats a whole number with separators: `1,234,567`.

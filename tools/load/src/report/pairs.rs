@@ -5,6 +5,7 @@
 //! never shows a mean of ratios: only the two runs of a pair had the same conditions.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::chart::{RatioChart, RatioRow};
 use super::number::lacks_samples;
@@ -28,6 +29,10 @@ pub struct Comparison {
     pub pairs_left_out: usize,
     /// Fewest latencies in a compared run.
     pub samples_min: u64,
+    /// Fewest latencies in the worst second of a compared run.
+    pub worst_second_samples_min: u64,
+    /// Measured time of each compared run.
+    pub durations: Vec<Duration>,
 }
 
 /// Figure with its unit, and the ratios of the pairs in order.
@@ -41,16 +46,14 @@ impl Comparison {
 
     /// Formats the median of one side, with a mark if it is a percentile of too few samples.
     pub(super) fn cell(&self, (figure, unit, _): &Row, median: f64) -> Cell {
-        let quantile = match figure.name.as_str() {
-            P50 => 0.5,
-            P99 => 0.99,
-            P999 | P999_TO_P50 => 0.999,
+        let (samples, quantile) = match figure.name.as_str() {
+            P50 => (self.samples_min, 0.5),
+            P99 | EVENT_P99 => (self.samples_min, 0.99),
+            P999 | P999_TO_P50 => (self.samples_min, 0.999),
+            WORST_P99 => (self.worst_second_samples_min, 0.99),
             _ => return unit.format(median).into(),
         };
-        Cell::marked(
-            unit.format(median),
-            lacks_samples(self.samples_min, quantile),
-        )
+        Cell::marked(unit.format(median), lacks_samples(samples, quantile))
     }
 
     pub(super) fn row(&self, name: &str) -> Option<&Row> {
@@ -70,12 +73,19 @@ pub(super) const P50: &str = "latency p50";
 pub(super) const P99: &str = "latency p99";
 const P999: &str = "latency p99.9";
 const P999_TO_P50: &str = "latency p99.9 / p50";
+const WORST_P99: &str = "worst second: latency p99";
+const EVENT_P99: &str = "latency p99 of watch events";
 pub(super) const MEMORY: &str = "server memory";
 pub(super) const STREAM_MEMORY: &str = "server memory per idle watch stream";
 
 /// Compared figures, the most important first.
-const METRICS: [Metric; 16] = [
+const METRICS: [Metric; 20] = [
     (CPU, Unit::Microseconds, RunResult::server_us_per_operation),
+    (
+        "CPU per put of the leader's shard thread",
+        Unit::Microseconds,
+        RunResult::shard_us_per_put,
+    ),
     (
         "server CPU per watch event",
         Unit::Microseconds,
@@ -88,6 +98,20 @@ const METRICS: [Metric; 16] = [
     (P99, Unit::Nanoseconds, |run| latency(run, 0.99)),
     (P999, Unit::Nanoseconds, |run| latency(run, 0.999)),
     ("latency max", Unit::Nanoseconds, |run| latency(run, 1.0)),
+    // Zero has no ratio, and would drop the pair with the worst stall.
+    ("worst second: puts", Unit::PerSecond, |run| {
+        Some(run.puts_of_worst_second()?.max(1) as f64)
+    }),
+    (WORST_P99, Unit::Nanoseconds, |run| {
+        Some(run.latency_of_worst_second()?.p99_ns as f64)
+    }),
+    (EVENT_P99, Unit::Nanoseconds, |run| {
+        let events = run
+            .steady
+            .as_ref()
+            .map(|_| run.latency_of(Kind::Event.name()))?;
+        Some(events.quantile_ns(0.99) as f64)
+    }),
     (P999_TO_P50, Unit::Ratio, |run| {
         Some(latency(run, 0.999)? / latency(run, 0.5)?)
     }),
@@ -140,7 +164,8 @@ fn latency(run: &RunResult, quantile: f64) -> Option<f64> {
 fn server_us_per_event(run: &RunResult) -> Option<f64> {
     let kinds = [Kind::Put.name(), Kind::Event.name()];
     let mut operations = run.operations.iter();
-    let only_watched_puts = operations.all(|done| kinds.contains(&done.name.as_str()));
+    let only_watched_puts =
+        run.steady.is_none() && operations.all(|done| kinds.contains(&done.name.as_str()));
     let events = run.latency_of(Kind::Event.name()).count();
     us_per(
         run.server_cpu().filter(|_| only_watched_puts)?.total(),
@@ -193,8 +218,9 @@ pub(super) fn blocks(comparison: &Comparison) -> Vec<Block> {
     if rows.is_empty() {
         return blocks;
     }
+    let runs = in_runs_of(comparison.durations.iter().copied());
     blocks.push(Block::Text(format!(
-        "{ours} / {theirs}: medians of both sides; median, lowest and highest ratio of the pairs; ~ marks noise. \
+        "{ours} / {theirs}{runs}: medians of both sides; median, lowest and highest ratio of the pairs; ~ marks noise. \
          Latency ratios are comparable only where both sides had the same rate or the same number in flight."
     )));
     let table = Table::of(rows)
@@ -217,6 +243,16 @@ pub(super) fn blocks(comparison: &Comparison) -> Vec<Block> {
         rows: rows.collect(),
     })));
     blocks
+}
+
+/// Formats the measured time of runs for a sentence: ` in runs of 60.0 to 75.0 s`; empty without runs.
+pub(super) fn in_runs_of(durations: impl Iterator<Item = Duration> + Clone) -> String {
+    let ends = durations.clone().min().into_iter().chain(durations.max());
+    let ends = distinct(ends.map(|end| format!("{:.1}", end.as_secs_f64())));
+    match ends.is_empty() {
+        true => String::new(),
+        false => format!(" in runs of {} s", ends.join(" to ")),
+    }
 }
 
 /// Formats the median ratio, with a mark if it is within the noise.
@@ -290,6 +326,8 @@ fn compare_point(runs: &[RunResult], point: &str) -> Option<Comparison> {
         };
         Some((figure, unit, ratios))
     };
+    let compared = || whole.iter().flat_map(|(a, b)| [*a, *b]);
+    let worst_seconds = compared().filter_map(RunResult::latency_of_worst_second);
     Some(Comparison {
         point: point.to_owned(),
         ours: ours.clone(),
@@ -297,9 +335,9 @@ fn compare_point(runs: &[RunResult], point: &str) -> Option<Comparison> {
         closed_loop: whole.iter().all(|(run, _)| run.workload.is_closed_loop()),
         rows: METRICS.into_iter().filter_map(row).collect(),
         pairs_left_out: pairs.len() - whole.len(),
-        samples_min: whole
-            .iter()
-            .flat_map(|(a, b)| [a, b])
+        worst_second_samples_min: worst_seconds.map(|each| each.count).min().unwrap_or(0),
+        durations: compared().map(|run| run.duration).collect(),
+        samples_min: compared()
             .map(|run| run.latency().count())
             .min()
             .unwrap_or(0),

@@ -7,6 +7,7 @@ mod curves;
 mod headline;
 mod members;
 mod saved;
+mod steady;
 mod throughput;
 
 use std::time::{Duration, SystemTime};
@@ -44,6 +45,7 @@ pub fn report_beside(runs: &[RunResult], saved: &[RunResult]) -> Report {
     let mut report = Report::new(title(runs, &comparisons));
     let mut opening = vec![headline::sentence(runs, &leading)];
     opening.extend(warnings(&shown));
+    opening.extend(steady::warnings(&shown));
     if left_out > 0 {
         opening.push(Block::Warning(format!(
             "{left_out} further runs are not shown"
@@ -75,6 +77,7 @@ pub fn report_beside(runs: &[RunResult], saved: &[RunResult]) -> Report {
             let heading = format!("Compared: {}", comparison.point);
             report.push(heading, pairs::blocks(comparison));
         }
+        report.push("Steady runs", steady::table(&shown));
         report.push("Operations", operations(&shown));
         report.push("Members", members::table(&shown));
     }

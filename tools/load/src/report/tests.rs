@@ -70,6 +70,7 @@ fn sample(label: &str, step_ns: u64) -> RunResult {
         optimum: None,
         baseline: None,
         watch_memory: None,
+        steady: None,
         notes: Vec::new(),
         partial: None,
     }
@@ -126,14 +127,16 @@ fn one_run_as_text() {
     let expected = "\
 kontiki-load: put, 64 in flight, 256 B values
 
-The servers completed 750 operations per second, with p50 5 ms and p99 9.90 ms, but 1 operation failed and the run ended
-early.
+The servers completed 750 operations per second for 4.0 s, with p50 5 ms and p99 9.90 ms, but 1 operation failed, the
+run ended early and p99 has too few samples.
 
 !! PARTIAL RESULT: the server went away. All figures are of the 4.0 s that ran.
 
 Operations
-operation  count   rate     mean   p50   p90      p99    p99.9    max  errors
-put        3,000  750/s  5.01 ms  5 ms  9 ms  9.90 ms  9.99 ms  10 ms       1
+operation  count   rate     mean   p50   p90       p99     p99.9    max  errors
+put        3,000  750/s  5.01 ms  5 ms  9 ms  9.90 ms*  9.99 ms*  10 ms       1
+
+* Too few samples: p50 needs 6 operations or trials in a run, p90 needs 30, and p99 and p99.9 need 5,000.
 
 operation  error        first message      count
 put        Unavailable  connection closed      1
@@ -159,7 +162,7 @@ command    kontiki-load put --in-flight 64
     assert_eq!(report.to_summary(), expected);
     assert_eq!(
         report.to_text(),
-        expected.replace("\nearly", " early") + setup
+        expected.replace("the\nrun", "the run") + setup
     );
 }
 
@@ -169,6 +172,8 @@ fn pairs_at(point: &str, percents: &[u64]) -> Vec<RunResult> {
     for (pair, percent) in (0..).zip(percents) {
         for (side, step_ns) in [("kontiki", percent * 10), ("etcd", 1_000)] {
             let mut run = sample(side, step_ns);
+            // Enough samples for a p99.
+            run.append(&run.clone());
             run.duration = Duration::from_millis(step_ns);
             let shape = ("shape".to_owned(), "64 in flight".to_owned());
             run.workload.parameters.extend([shape]);
@@ -247,7 +252,7 @@ fn sentences_are_honest() {
     });
     check(
         &unordered,
-        &["1.98 ms at 1,000/s, 3.96 ms at 1,500/s and 990 us at 3,000/s"],
+        &["1.98 ms at 1,000/s, 3.96 ms at 1,500/s and 990 us at 3,000/s in runs of 1.0 to 3.0 s"],
     );
 }
 
@@ -281,9 +286,9 @@ fn comparisons_open_with_two_charts() {
             .collect::<Vec<_>>()
     };
     assert_eq!(over.lines[0].name, "kontiki p99");
-    assert_eq!(rates(&over.lines[0]), [6_000.0, 12_000.0, 30_000.0]);
+    assert_eq!(rates(&over.lines[0]), [12_000.0, 24_000.0, 60_000.0]);
     assert_eq!(over.lines[2].name, "etcd p99");
-    assert_eq!(rates(&over.lines[2]), [3_000.0; 3]);
+    assert_eq!(rates(&over.lines[2]), [6_000.0; 3]);
     let [Block::Chart(further)] = &report.sections[1].blocks[..] else {
         panic!("{:?}", report.sections[1]);
     };
@@ -337,6 +342,49 @@ fn pairs_as_ratios() {
     assert!(text.contains("1 of the pairs left out"), "{text}");
     let is_noise = |line: &str| line.starts_with("server memory") && line.contains("~1");
     assert!(text.lines().any(is_noise), "{text}");
+}
+
+// Goal: a steady run counts only its puts. A silent second, few checkpoints and an unknown count are all reported.
+#[test]
+fn steady_runs() {
+    let mut runs = paired();
+    for (run, count) in runs
+        .iter_mut()
+        .zip([Some(2), Some(2), Some(1), Some(2), None, Some(2)])
+    {
+        let mut events = sample("", 1_000_000).operations.remove(0);
+        "watch event".clone_into(&mut events.name);
+        run.operations.push(events);
+        run.steady = Some(crate::result::Steady {
+            checkpoints: vec![Some(3), count],
+            shard_cpu: Some(run.generator),
+        });
+    }
+    let mut slow = Latency::new();
+    (0..10).for_each(|_| slow.record_ns(500_000_000));
+    runs[1].operations[0].close_interval(2, Duration::from_secs(1), &slow, 0);
+    assert_eq!((runs[0].count(), runs[0].latency().count()), (3_000, 3_000));
+    assert_eq!(runs[0].shard_us_per_put().map(f64::round), Some(3.0));
+    assert_eq!(runs[0].puts_of_worst_second(), Some(0));
+    assert_eq!(runs[1].puts_of_worst_second(), Some(10));
+    assert_eq!(
+        runs[1].latency_of_worst_second(),
+        Some(slow.pack().summary())
+    );
+    let figures = pairs::figures(&runs);
+    let worst = figures
+        .iter()
+        .find(|each| each.name == "worst second: puts");
+    assert_eq!(worst.map(|figure| figure.pairs), Some(3));
+    let text = runs::report(&runs).to_text();
+    for part in [
+        "2 checkpoints in 2 of 3 runs",
+        "3, ?",
+        "Medians of kontiki in runs of 4.0 s",
+    ] {
+        assert!(text.contains(part), "{part} is not in {text}");
+    }
+    assert_eq!(text.matches("fewer than").count(), 1, "{text}");
 }
 
 // Goal: result files get every compared figure, with its direction.
@@ -541,7 +589,7 @@ fn csv_rows() {
 // Goal: a percentile with too few samples is marked and explained, alone, beside a baseline and in a comparison.
 #[test]
 fn percentiles_of_few_samples_are_marked() {
-    for (count, marks) in [(29, 3), (299, 2), (300, 1), (2_999, 1), (3_000, 0)] {
+    for (count, marks) in [(29, 3), (299, 2), (4_999, 2), (5_000, 0)] {
         let mut runs = paired();
         for run in &mut runs {
             let latency = &mut run.operations[0].latency;
@@ -551,14 +599,14 @@ fn percentiles_of_few_samples_are_marked() {
         let page = runs::report(&runs).to_html();
         assert_eq!(
             page.contains("Too few samples for 2 of 2 p99 values."),
-            count < 300
+            count < 5_000
         );
         let page = runs::report(&runs[..1]).to_html();
         assert_eq!(
             page.contains("Too few samples above 99.0"),
-            (299..=300).contains(&count)
+            (299..5_000).contains(&count)
         );
-        let of_p99 = usize::from(count < 300);
+        let of_p99 = usize::from(count < 5_000);
         for (report, marks) in [
             (runs::report(&runs[..1]), marks),
             (runs::report_beside(&runs[..1], &runs[1..2]), marks + of_p99),

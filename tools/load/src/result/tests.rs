@@ -60,6 +60,7 @@ fn run() -> RunResult {
             replicated: true,
         }),
         baseline: Some(latency.pack()),
+        steady: None,
         watch_memory: Some(WatchMemory {
             streams: 1,
             further_watches: 2,

@@ -8,7 +8,7 @@ use crate::report::{Block, Report, Table, Unit, csv};
 use crate::result::{Better, sum};
 
 const METHOD: &str = "Medians over the rounds. A ratio compares a phase with the healthy phase of the same round: median, \
-    lowest and highest.";
+    lowest and highest; ~ marks noise.";
 const MEMORY: &str = "Memory is the leader's. It grows with every put, so compare its growth per put with that of the \
     healthy phase.";
 
@@ -157,11 +157,12 @@ fn ratio(found: &Slowness, phase: Phase, figure: fn(&Sample) -> u64) -> String {
         return "1".to_owned();
     }
     let ratios = found.ratios(phase, figure);
+    let mark = Better::Lower.verdict(&ratios).map_or("~", |_| "");
     let ends = ratios.first().copied().zip(ratios.last().copied());
     let Some(((lowest, highest), middle)) = ends.zip(median(ratios)) else {
         return "-".to_owned();
     };
-    format!("{middle:.2} ({lowest:.2} to {highest:.2})")
+    format!("{mark}{middle:.2} ({lowest:.2} to {highest:.2})")
 }
 
 #[cfg(test)]
@@ -190,7 +191,7 @@ mod tests {
         let text = outcome.report().to_text();
         for expected in [
             "by a factor of 1.50 (stopped, within the noise).",
-            "1.50 (1.50 to 1.50)",
+            "~1.50 (1.50 to 1.50)",
             "left out: slow syncs: no right to it",
             "209 B",
         ] {

@@ -8,6 +8,7 @@
 mod access;
 mod failover;
 mod results;
+mod steady;
 mod workloads;
 
 use std::io::{Read as _, Write as _};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::{Run, Shown};
 use crate::report::chart::{Axis, Line, LineChart, Scale, Stroke, samples_note};
-use crate::report::number::SAMPLES_ABOVE_MIN;
+use crate::report::number::{SAMPLES_ABOVE_MIN, TAIL_SAMPLES_MIN};
 use crate::report::pairs::{Comparison, distinct};
 use crate::report::{Block, Chart, Unit};
 use crate::result::{INTERVALS_MAX, Interval, Latency, OpResult, Packed, Pairing, RunResult, sum};
@@ -85,9 +85,10 @@ fn percentile_chart(load: &str, lines: Vec<Line>) -> Block {
     let x = Axis::new("share of operations", Unit::Share, Scale::Nines);
     // A curve ends one operation before 100 %.
     let ends = lines.iter().filter_map(|line| Some(line.points.last()?.0));
-    let limit = ends
-        .reduce(f64::min)
-        .map(|end| (1.0 - SAMPLES_ABOVE_MIN * (1.0 - end)).max(0.0));
+    let limit = ends.reduce(f64::min).map(|end| {
+        let is_short = (1.0 - end).recip().round() < TAIL_SAMPLES_MIN as f64;
+        (1.0 - SAMPLES_ABOVE_MIN * (1.0 - end)).clamp(0.0, if is_short { 0.99 } else { 1.0 })
+    });
     Block::Chart(Chart::Line(LineChart {
         title: format!("Latency by percentile: {load}"),
         note: limit.map(|share| format!("Too few samples above {}.", x.format(share))),

@@ -68,8 +68,10 @@ pub(super) fn table(comparisons: &[Comparison]) -> Vec<Block> {
             })
             .number("ratio", |each| row(each).map_or("-".into(), pairs::ratio));
     }
+    let durations = comparisons.iter().flat_map(|each| &each.durations);
+    let runs = pairs::in_runs_of(durations.copied());
     let explanation = format!(
-        "Medians of {ours}, and their ratios to {theirs}; ~ marks a ratio that cannot be told from noise.{costs}"
+        "Medians of {ours}{runs}, and their ratios to {theirs}; ~ marks a ratio that cannot be told from noise.{costs}"
     );
     vec![table.block(), Block::Text(explanation)]
 }
@@ -86,8 +88,8 @@ fn of_one(run: &RunResult) -> String {
     };
     let rate = Unit::Count.format(run.rate_per_second());
     let what = match run.count_of(Kind::Event.name()) {
-        0 => "operations",
-        _ => "operations and events",
+        1.. if run.steady.is_none() => "operations and events",
+        _ => "operations",
     };
     let at = match run.steps.iter().any(|step| step.held) {
         true => "At the highest rate that held, the",
@@ -98,7 +100,10 @@ fn of_one(run: &RunResult) -> String {
         1 => String::new(),
         _ => format!(" for the slowest kind ({})", slowest.name),
     };
-    format!("{at} servers completed {rate} {what} per second, with p50 {p50} and p99 {p99}{of}")
+    let measured = super::seconds(run.duration);
+    format!(
+        "{at} servers completed {rate} {what} per second for {measured}, with p50 {p50} and p99 {p99}{of}"
+    )
 }
 
 /// Names the runs with the lowest and the highest rate, and that with the highest p99. Each rate stands with its own p99.
@@ -117,8 +122,9 @@ fn of_unpaired(runs: &[RunResult]) -> String {
         false => " (the runs are not paired, so a difference may be noise)",
     };
     format!(
-        "The p99 latency was {}{noise}",
-        listed(&pairs::distinct(named))
+        "The p99 latency was {}{}{noise}",
+        listed(&pairs::distinct(named)),
+        pairs::in_runs_of(runs.iter().map(|run| run.duration))
     )
 }
 
