@@ -60,19 +60,15 @@ func start(side side, report func(string, cost)) *cluster {
 	c.removed, c.kill = context.WithCancel(context.Background())
 	running.Store(c)
 
-	scheme := "http://"
-	if *secure {
-		scheme = "https://"
-	}
 	var endpoints, listened, peers []string
 	for member := range *members {
-		endpoints = append(endpoints, scheme+freeAddress(firstPort+2*member))
+		endpoints = append(endpoints, scheme(*secure)+freeAddress(firstPort+2*member))
 		address := freeAddress(firstPort + 2*member + 1)
-		listened = append(listened, "http://"+address)
+		listened = append(listened, scheme(*securePeers)+address)
 		if *roundTrip > 0 {
 			address = delayed(c.removed, address, *roundTrip/2)
 		}
-		peers = append(peers, fmt.Sprintf("m%d=http://%s", member, address))
+		peers = append(peers, fmt.Sprintf("m%d=%s%s", member, scheme(*securePeers), address))
 	}
 	for member, endpoint := range endpoints {
 		name, peerURL, _ := strings.Cut(peers[member], "=")
@@ -83,6 +79,9 @@ func start(side side, report func(string, cost)) *cluster {
 		command = append(command, "--name", name, "--data-dir", filepath.Join(directory, name),
 			"--listen-client-urls", endpoint, "--advertise-client-urls", endpoint, "--listen-peer-urls", listened[member],
 			"--initial-advertise-peer-urls", peerURL, "--initial-cluster", strings.Join(peers, ","), fmt.Sprint("--auto-tls=", *secure))
+		if *securePeers {
+			command = append(command, "--peer-auto-tls")
+		}
 		c.launch(name, append(command, side.flags...))
 	}
 	for _, endpoint := range endpoints {
@@ -92,6 +91,13 @@ func start(side side, report func(string, cost)) *cluster {
 		c.clients = append(c.clients, connect(endpoints...))
 	}
 	return c
+}
+
+func scheme(hasTLS bool) string {
+	if hasTLS {
+		return "https://"
+	}
+	return "http://"
 }
 
 // withRole returns the number of the leader, or of a follower.

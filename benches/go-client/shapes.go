@@ -51,6 +51,7 @@ func selectShapes() []shape {
 		"watch":      watches,
 		"keep-alive": keepAlives,
 		"lists":      lists,
+		"steady":     steady,
 
 		"get-beside-puts": getsBesidePuts,
 	}
