@@ -146,5 +146,7 @@ fn exits(code: i32, command: &mut Command) -> String {
 
 #[track_caller]
 fn contains(text: &str, part: &str) {
-    assert!(text.contains(part), "{part:?} is not in:\n{text}");
+    // The line breaks of a sentence depend on its figures.
+    let [joined, part] = [text, part].map(|lines| lines.replace('\n', " "));
+    assert!(joined.contains(&part), "{part:?} is not in:\n{text}");
 }
