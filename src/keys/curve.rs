@@ -46,3 +46,32 @@ impl Curve {
         Some([&vec![0; self.size().checked_sub(digits.len())?], digits].concat())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: DER drops leading zeros and marks a high bit as positive, and the way back restores the size.
+    #[test]
+    fn signatures_convert_both_ways() {
+        for curve in [Curve::P256, Curve::P384, Curve::P521] {
+            let zeros = vec![0; curve.size() - 1];
+            let fixed = [&zeros[..], &[0x7f], &zeros, &[0x80]].concat();
+            let der = curve.signature_to_der(&fixed).unwrap();
+            assert_eq!(der, [SEQUENCE, 7, INTEGER, 1, 0x7f, INTEGER, 2, 0, 0x80]);
+            assert_eq!(curve.signature_to_fixed(&der), Some(fixed));
+
+            let largest = vec![0xff; 2 * curve.size()];
+            let der = curve.signature_to_der(&largest).unwrap();
+            assert_eq!(curve.signature_to_fixed(&der), Some(largest));
+        }
+    }
+
+    /// Goal: a token's signature has exactly one size, so added or dropped zeros make no second valid token.
+    #[test]
+    fn other_sizes_are_rejected() {
+        for size in [0, 32, 63, 65, 96] {
+            assert_eq!(Curve::P256.signature_to_der(&vec![1; size]), None);
+        }
+    }
+}

@@ -3,6 +3,7 @@ package secure
 import (
 	"crypto"
 	"crypto/ecdsa"
+	"crypto/ed25519"
 	"crypto/rsa"
 	"crypto/tls"
 	"crypto/x509"
@@ -50,7 +51,16 @@ func TestKeyFiles(t *testing.T) {
 			secret := append([]byte{0}, member.Must(key.(*ecdsa.PrivateKey).Bytes())...)
 			return block("EC PRIVATE KEY", sequence(encode(1), encode(secret), element(0xa0, curves[384])))
 		}},
-		"Ed25519": {keyOf("Ed25519"), pkcs8},
+		"P-521 with a wrong public part": {keyOf("P-521"), func(key crypto.Signer) []byte {
+			secret, public := member.Must(key.(*ecdsa.PrivateKey).Bytes()), element(0x03, []byte{0, 4, 1})
+			return block("EC PRIVATE KEY", sequence(encode(1), encode(secret), element(0xa0, curves[521]), element(0xa1, public)))
+		}},
+		"RSA of an unusual size": {keyOf("RSA 2056"), pkcs8},
+		"Ed25519":                {keyOf("Ed25519"), pkcs8},
+		"Ed25519 with its public part in an explicit field": {keyOf("Ed25519"), func(key crypto.Signer) []byte {
+			seed, public := key.(ed25519.PrivateKey).Seed(), element(0x03, append([]byte{0}, key.Public().(ed25519.PublicKey)...))
+			return block("PRIVATE KEY", sequence(encode(1), sequence(oid(1, 3, 101, 112)), encode(encode(seed)), element(0xa1, public)))
+		}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
