@@ -49,7 +49,7 @@ pub(super) struct Authority {
 #[derive(Clone, Copy, Debug, PartialEq, thiserror::Error)]
 pub(crate) enum Flaw {
     #[error(
-        "its key must be P-256, P-384, Ed25519 or RSA, in unencrypted PKCS#8; convert it with `openssl pkey`"
+        "its key must be P-256, P-384, P-521, Ed25519 or RSA, in unencrypted PKCS#8; convert it with `openssl pkey`"
     )]
     Key,
     #[error("it has no PEM certificate for the key beside it; put the matching pair there")]
@@ -116,7 +116,7 @@ impl Authority {
         if pem.contains("PRIVATE KEY") {
             return Err(invalid(Flaw::Secret));
         }
-        let key = KeyPair::from_pem(key).map_err(|_| invalid(Flaw::Key))?;
+        let key = parse_key(key).ok_or_else(|| invalid(Flaw::Key))?;
         let blocks = blocks(&pem);
         let certificate = certificate_for(&blocks, &key).ok_or_else(|| invalid(Flaw::Mismatch))?;
         let issuer = issuer_of(&certificate, key).ok_or_else(|| invalid(Flaw::Subject))?;
@@ -175,6 +175,19 @@ impl Authority {
         }
         Ok(new)
     }
+}
+
+/// Reads the key of a CA. rcgen alone would also accept ML-DSA, which members reject, and formats that it cannot save.
+fn parse_key(pem: &str) -> Option<KeyPair> {
+    [
+        &rcgen::PKCS_ECDSA_P256_SHA256,
+        &rcgen::PKCS_ECDSA_P384_SHA384,
+        &rcgen::PKCS_ECDSA_P521_SHA512,
+        &rcgen::PKCS_ED25519,
+        &rcgen::PKCS_RSA_SHA256,
+    ]
+    .into_iter()
+    .find_map(|algorithm| KeyPair::from_pkcs8_pem_and_sign_algo(pem, algorithm).ok())
 }
 
 pub(super) fn subject(

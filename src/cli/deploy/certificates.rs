@@ -225,7 +225,15 @@ mod tests {
     }
 
     fn own_authority(change: fn(&mut CertificateParams)) -> tempfile::TempDir {
-        let (home, key) = (tempfile::tempdir().unwrap(), KeyPair::generate().unwrap());
+        authority_with(&rcgen::PKCS_ECDSA_P256_SHA256, change)
+    }
+
+    fn authority_with(
+        algorithm: &'static rcgen::SignatureAlgorithm,
+        change: fn(&mut CertificateParams),
+    ) -> tempfile::TempDir {
+        let home = tempfile::tempdir().unwrap();
+        let key = KeyPair::generate_for(algorithm).unwrap();
         let mut params = subject("Example CA", 30, &[]);
         params.distinguished_name.push(
             DnType::CountryName,
@@ -260,6 +268,21 @@ mod tests {
         assert_eq!(Stage::read(home.path()).unwrap(), None);
     }
 
+    /// Goal: an operator's CA may have each type of key that members accept.
+    #[test]
+    fn each_key_type_signs() {
+        for algorithm in [
+            &rcgen::PKCS_ECDSA_P384_SHA384,
+            &rcgen::PKCS_ECDSA_P521_SHA512,
+            &rcgen::PKCS_ED25519,
+            &rcgen::PKCS_RSA_SHA256,
+        ] {
+            let home = authority_with(algorithm, |_| {});
+            let own = read(&home.path().join("ca.crt")).unwrap();
+            assert!(accepts(&own, &deployed(home.path())[0].1), "{algorithm:?}");
+        }
+    }
+
     /// Goal: a CA whose certificates would be invalid is rejected with its flaw.
     #[test]
     fn flawed_authority_is_rejected() {
@@ -280,6 +303,7 @@ mod tests {
                 Flaw::Restricted,
             ),
             (with_file("ca.key", "text"), Flaw::Key),
+            (authority_with(&rcgen::PKCS_ML_DSA_44, |_| {}), Flaw::Key),
             (with_file("ca.key", &key), Flaw::Mismatch),
             (with_file("ca.crt", &key), Flaw::Secret),
         ] {
