@@ -294,5 +294,7 @@ func TestS3Connections(t *testing.T) {
 	direct, proxy := serveHTTP(t, respond("Direct")).URL, proxyTo(t, serveHTTP(t, respond("Proxied")))
 	listingFails(t, "Direct", direct, proxy, "NO_PROXY=a, 127.0.0.1")
 	listingFails(t, "Direct", direct, proxy, "no_proxy=127.0.0.0/8")
+	listingFails(t, "Direct", direct, proxy, "NO_PROXY=127.*")
+	listingFails(t, "Direct", direct, proxy, "NO_PROXY=a,127.")
 	listingFails(t, "Proxied", direct, proxy, "NO_PROXY=127.0.1.0/24")
 }

@@ -13,7 +13,7 @@ use ureq::unversioned::transport::{
     Buffers, ConnectProxyConnector, ConnectionDetails, Connector, Either, LazyBuffers, NextTimeout,
     TcpConnector, Transport, TransportAdapter,
 };
-use ureq::{Agent, Error, Proxy};
+use ureq::{Agent, Error, Proxy, ProxyProtocol};
 
 use super::variable;
 use crate::backup::archive::replay::READ_AHEAD_COUNT;
@@ -25,9 +25,10 @@ const REQUEST_TIME_MAX: Duration = Duration::from_mins(10);
 /// Returns a client for one host.
 pub(super) fn agent(host: &str, port: u16, tls: Option<Arc<ClientConfig>>) -> Agent {
     let exempt = ["NO_PROXY", "no_proxy"].into_iter().find_map(variable);
-    let is_direct = exempt.is_some_and(|list| is_exempt(&list, host, port));
+    let exempt = exempt.unwrap_or_default();
+    let proxy = Proxy::try_from_env().filter(|_| !is_exempt(&exempt, host, port));
     let config = Agent::config_builder()
-        .proxy(Proxy::try_from_env().filter(|_| !is_direct))
+        .proxy(proxy.map(|proxy| with_tunnel(proxy, &exempt)))
         .http_status_as_error(false)
         .max_redirects(0)
         .max_idle_connections_per_host(READ_AHEAD_COUNT)
@@ -38,6 +39,28 @@ pub(super) fn agent(host: &str, port: u16, tls: Option<Arc<ClientConfig>>) -> Ag
     let connector = ().chain(ConnectProxyConnector::default());
     let connector = connector.chain(TcpConnector::default()).chain(Tls(tls));
     Agent::with_parts(config.build(), connector, DefaultResolver::default())
+}
+
+/// Makes a proxy use `CONNECT` for plain HTTP too, so that it neither caches responses nor rewrites signed requests.
+fn with_tunnel(proxy: Proxy, exempt: &str) -> Proxy {
+    if !matches!(proxy.protocol(), ProxyProtocol::Http | ProxyProtocol::Https) {
+        return proxy;
+    }
+    let mut builder = Proxy::builder(proxy.protocol())
+        .host(proxy.host())
+        .port(proxy.port());
+    if let Some(username) = proxy.username() {
+        builder = builder.username(username);
+    }
+    if let Some(password) = proxy.password() {
+        builder = builder.password(password);
+    }
+    // ureq matches prefixes of hosts, such as `10.*`. `10.` means the same.
+    for entry in exempt.split(',').map(str::trim) {
+        let wildcard = if entry.ends_with('.') { "*" } else { "" };
+        builder = builder.no_proxy(&format!("{entry}{wildcard}"));
+    }
+    builder.force_tunnel(true).build().unwrap_or(proxy)
 }
 
 /// Returns whether a list in the format of `NO_PROXY` has the host, as Go or curl read it.
