@@ -1,7 +1,4 @@
 //! A million keys of a real server: put, deleted by one request, and gone after a restart.
-//!
-//! Used by a test, which looks at what the clients see, and by a bench, which looks at how long the core
-//! worked at once.
 
 use std::io;
 use std::path::Path;

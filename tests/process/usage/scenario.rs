@@ -1,4 +1,4 @@
-//! Parts common to the tests of the usage and the audit log, and to their benchmark.
+//! Parts common to the tests of the usage and the audit log.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

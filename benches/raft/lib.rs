@@ -1,1 +1,0 @@
-//! Nothing: this crate is its bench, three members in memory beside the crate `raft`.
