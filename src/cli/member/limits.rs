@@ -5,72 +5,36 @@ use std::path::{Path, PathBuf};
 
 use kontiki_node::config;
 
-/// Files of one controller that hold limits.
-struct Controller {
-    name: &'static str,
-    v2: &'static [&'static str],
-    v1: &'static [&'static str],
-}
-
-/// Above `memory.high` the kernel throttles the process. Without swap, that stops a member as surely as a kill.
-const MEMORY: Controller = Controller {
-    name: "memory",
-    v2: &["memory.max", "memory.high"],
-    v1: &["memory.limit_in_bytes"],
-};
-
-const CPU: Controller = Controller {
-    name: "cpu",
-    v2: &["cpu.max"],
-    v1: &["cpu.cfs_quota_us"],
-};
-
 /// Returns the memory that this process may use. `root` is the directory with `proc` and `sys`.
 pub(crate) fn memory_bytes(root: &Path) -> Option<u64> {
     let meminfo = read_to_string(root.join("proc/meminfo")).ok();
-    let limits = MEMORY.read(root);
+    let groups = read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
+    let read = |path| read_to_string(root.join("sys/fs/cgroup").join(path)).ok();
+    let limits = Vec::from_iter(groups.lines().flat_map(limit_files).filter_map(read));
     config::memory_limit(meminfo.as_deref(), limits.iter().map(String::as_str))
 }
 
-/// Returns whether a control group of this process limits its CPU time.
-pub(crate) fn has_cpu_quota() -> bool {
-    // Without a limit, the files begin with "max" or "-1".
-    CPU.read(Path::new("/"))
-        .iter()
-        .any(|text| text.starts_with(|first: char| first.is_ascii_digit()))
-}
-
-impl Controller {
-    /// Returns the texts of the limits in all control groups of this process.
-    fn read(&self, root: &Path) -> Vec<String> {
-        let groups = read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
-        let files = groups.lines().flat_map(|group| self.files(group));
-        files
-            .filter_map(|path| read_to_string(root.join("sys/fs/cgroup").join(path)).ok())
-            .collect()
-    }
-
-    /// Returns the files for one line of `/proc/self/cgroup` (`id:controllers:path`), from the group up to the root. In a
-    /// container the path may be the host's; then only the root's files exist.
-    fn files(&self, group: &str) -> Vec<PathBuf> {
-        let mut parts = group.splitn(3, ':').skip(1);
-        let (Some(controllers), Some(path)) = (parts.next(), parts.next()) else {
-            return Vec::new();
-        };
-        let (mount, names) = match controllers {
-            "" => ("", self.v2),
-            v1 if v1.split(',').any(|name| name == self.name) => (self.name, self.v1),
-            _ => return Vec::new(),
-        };
-        let groups = Path::new(path.trim_start_matches('/')).ancestors();
-        groups
-            .flat_map(|group| {
-                names
-                    .iter()
-                    .map(move |name| Path::new(mount).join(group).join(name))
-            })
-            .collect()
-    }
+/// Returns the files for one line of `/proc/self/cgroup` (`id:controllers:path`), from the group up to the root. In a
+/// container the path may be the host's; then only the root's files exist.
+fn limit_files(group: &str) -> Vec<PathBuf> {
+    let mut parts = group.splitn(3, ':').skip(1);
+    let (Some(controllers), Some(path)) = (parts.next(), parts.next()) else {
+        return Vec::new();
+    };
+    let (mount, names): (_, &[_]) = match controllers {
+        // Above `memory.high` the kernel throttles the process. Without swap, that stops a member as surely as a kill.
+        "" => ("", &["memory.max", "memory.high"]),
+        v1 if v1.split(',').any(|name| name == "memory") => ("memory", &["memory.limit_in_bytes"]),
+        _ => return Vec::new(),
+    };
+    let groups = Path::new(path.trim_start_matches('/')).ancestors();
+    groups
+        .flat_map(|group| {
+            names
+                .iter()
+                .map(move |name| Path::new(mount).join(group).join(name))
+        })
+        .collect()
 }
 
 #[cfg(test)]

@@ -6,7 +6,6 @@ pub(crate) mod offline;
 
 use std::path::Path;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use kontiki_engine::base::limits::CONFIG_FILE_SIZE_BYTES_MAX;
 use kontiki_node::config::{
@@ -36,13 +35,6 @@ pub(crate) fn serve(mut config: Config, notices: Vec<Notice>) -> ExitCode {
     // Otherwise freed memory returns to the kernel only when more is asked for.
     if let Err(error) = tikv_jemalloc_ctl::background_thread::write(true) {
         tracing::warn!("cannot start the thread that returns freed memory to the kernel: {error}");
-    }
-    if !config.placement.busy_poll.is_zero() && limits::has_cpu_quota() {
-        // Spinning would use up the quota, and the kernel would then pause the member.
-        config.placement.busy_poll = Duration::ZERO;
-        tracing::warn!(
-            "--busy-poll has no effect under a CPU quota; remove the CPU limit of the container or service"
-        );
     }
     let memory = server::plan_memory(&mut config, limits::memory_bytes(Path::new("/")));
     let memory_budget_bytes = memory.budget_bytes;

@@ -368,8 +368,6 @@ pub struct Placement {
     pub prefixes: Prefixes,
     /// Kernel interface in which the cores wait. `None`: the best that this machine allows.
     pub io_backend: Option<IoBackend>,
-    /// Time for which an idle core polls before it sleeps.
-    pub busy_poll: Duration,
     /// Method of log writes. `None`: the best for the file system.
     pub wal_write: Option<WalWrite>,
     /// Size of log entries after which a checkpoint is taken.

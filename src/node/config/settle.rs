@@ -38,8 +38,6 @@ const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
 const WATCH_NOTIFY_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Shortest history that automatic compaction keeps.
 const AUTO_COMPACTION_MIN: Duration = Duration::from_secs(1);
-/// Longest `--busy-poll-time`. With heartbeats in between, a core never sleeps then.
-const BUSY_POLL_MAX: Duration = Duration::from_secs(1);
 /// Above this a quota is worth a warning.
 const QUOTA_BYTES_RECOMMENDED_MAX: u64 = 8 * 1_024 * MIB;
 /// Above this a request size is worth a warning.
@@ -567,26 +565,12 @@ impl Checker<'_> {
                 "epoll" => Some(Some(IoBackend::Epoll)),
                 _ => None,
             }),
-            busy_poll: self.busy_poll(),
             wal_write: self.choose("wal-write", "auto, mapped, written", |word| match word {
                 "auto" => Some(None),
                 "mapped" => Some(Some(WalWrite::Mapped)),
                 "written" => Some(Some(WalWrite::Written)),
                 _ => None,
             }),
-        }
-    }
-
-    fn busy_poll(&mut self) -> Duration {
-        let time = self.span("busy-poll-time");
-        if self.settings.nanos("busy-poll-time") < 0 {
-            self.out_of_range("busy-poll-time", "zero or more");
-        } else if time > BUSY_POLL_MAX {
-            self.out_of_range("busy-poll-time", "at most 1s");
-        }
-        match self.settings.bool("busy-poll") {
-            true => time,
-            false => Duration::ZERO,
         }
     }
 

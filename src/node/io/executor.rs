@@ -199,7 +199,6 @@ pub fn run<T>(future: impl Future<Output = T>) -> Result<T, ExecutorError> {
 pub fn run_on<T>(backend: Backend, future: impl Future<Output = T>) -> Result<T, ExecutorError> {
     let executor = Executor::start(Settings {
         backend,
-        busy_poll: Duration::ZERO,
         stats: Arc::default(),
     });
     Ok(executor?.run(future))

@@ -6,7 +6,6 @@ use std::error::Error;
 use std::path::Path;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
-use std::time::Duration;
 
 use kontiki_engine::base::CoreId;
 use kontiki_engine::base::checksum::crc32c;
@@ -251,15 +250,11 @@ pub struct Cores {
 }
 
 /// Starts one pinned executor for each CPU in `places`, with its counters and the input of its work, and waits until every core has
-/// reported. `busy_poll` makes an idle core poll that long before it sleeps, for CPUs that no other process uses.
+/// reported.
 ///
 /// # Errors
 /// The first failure. Cores that have started keep running, so the caller must end the process.
-pub fn start<I, W, F>(
-    places: Vec<(usize, Arc<CoreStats>, I)>,
-    busy_poll: Duration,
-    work: W,
-) -> Result<Cores, StartError>
+pub fn start<I, W, F>(places: Vec<(usize, Arc<CoreStats>, I)>, work: W) -> Result<Cores, StartError>
 where
     I: Send + 'static,
     W: Fn(Core, I, Ready) -> F + Clone + Send + 'static,
@@ -276,7 +271,6 @@ where
         let work = work.clone();
         let settings = Settings {
             backend: Backend::current(),
-            busy_poll,
             stats: Arc::clone(&stats),
         };
         let thread = std::thread::Builder::new().name(format!("core-{id}"));
@@ -369,7 +363,6 @@ mod tests {
         let cpu = choose(&CoreRequest::Count(1)).expect("one core")[0];
         let cores = start(
             vec![(cpu, Arc::default(), 5), (cpu, Arc::default(), 6)],
-            Duration::ZERO,
             |core, input, ready| async move {
                 assert_eq!(core.id.0 + 5, input);
                 ready.succeed();
@@ -379,22 +372,16 @@ mod tests {
         .expect("both come up");
         cores.join();
 
-        let failed = start(
-            vec![(cpu, Arc::default(), ())],
-            Duration::ZERO,
-            |_, (), ready| async move {
-                ready.fail("the disk is on fire");
-            },
-        );
+        let failed = start(vec![(cpu, Arc::default(), ())], |_, (), ready| async move {
+            ready.fail("the disk is on fire");
+        });
         assert_eq!(
             failed.expect_err("it failed").to_string(),
             "the disk is on fire"
         );
-        let silent = start(
-            vec![(cpu, Arc::default(), ())],
-            Duration::ZERO,
-            |_, (), ready| async move { drop(ready) },
-        );
+        let silent = start(vec![(cpu, Arc::default(), ())], |_, (), ready| async move {
+            drop(ready)
+        });
         assert!(matches!(silent, Err(StartError::Ended { .. })));
     }
 
@@ -413,7 +400,7 @@ mod tests {
             assert!(core.stats.read().freezes >= 1);
             assert!(core.stats.take_freeze() >= Some(CORE_FROZEN));
         };
-        start(vec![(cpu, Arc::default(), ())], Duration::ZERO, work)
+        start(vec![(cpu, Arc::default(), ())], work)
             .expect("it comes up")
             .join();
     }

@@ -145,8 +145,8 @@ impl Installed {
         with(|reactor| reactor.deadlines.first().map(|(deadline, _)| *deadline))
     }
 
-    /// Collects events. Without any, sleeps until the first one or until `deadline`. Returns whether there were any.
-    pub(super) fn wait(&self, now: Instant, deadline: Option<Instant>) -> bool {
+    /// Collects events. Without any, sleeps until the first one or until `deadline`.
+    pub(super) fn wait(&self, now: Instant, deadline: Option<Instant>) {
         with(|Reactor { poller, events, .. }| {
             let waited = match poller {
                 Poller::Ring(ring) => ring.wait(deadline.map(|at| at.since(now)), events),
@@ -155,8 +155,7 @@ impl Installed {
             if let Err(error) = waited {
                 fatal(format_args!("cannot wait for I/O: {error}"));
             }
-            !events.is_empty()
-        })
+        });
     }
 
     /// Wakes the tasks of the collected events, and of the timers that are due at `now`.

@@ -48,8 +48,6 @@ thread_local! {
 #[derive(Clone, Debug)]
 pub(super) struct Settings {
     pub(super) backend: Backend,
-    /// Time for which an idle core polls before it sleeps.
-    pub(super) busy_poll: Duration,
     pub(super) stats: Arc<CoreStats>,
 }
 
@@ -350,35 +348,16 @@ impl Waiter {
             return began;
         }
         stats.fall_idle(began, deadline);
-        if let Some(now) = self.spin(began, deadline) {
-            self.remote.is_asleep.store(true, Ordering::Relaxed);
-            fence(Ordering::SeqCst);
-            let has_wakes = self.remote.has_wakes();
-            self.reactor
-                .wait(now, if has_wakes { Some(now) } else { deadline });
-            self.remote.is_asleep.store(false, Ordering::Relaxed);
-        }
+        self.remote.is_asleep.store(true, Ordering::Relaxed);
+        fence(Ordering::SeqCst);
+        let has_wakes = self.remote.has_wakes();
+        self.reactor
+            .wait(began, if has_wakes { Some(began) } else { deadline });
+        self.remote.is_asleep.store(false, Ordering::Relaxed);
         let now = self.clock.now();
         stats.end_idle(now);
         // A late timer shows that the core had no CPU.
         stats.note_progress(deadline.map_or(Duration::ZERO, |deadline| now.since(deadline)));
         now
-    }
-
-    /// Polls for the time of `--busy-poll`. Returns the time if nothing has happened, and the core is to sleep.
-    fn spin(&self, mut now: Instant, deadline: Option<Instant>) -> Option<Instant> {
-        let end = now + self.settings.busy_poll;
-        while now < end {
-            if self.reactor.wait(now, Some(now))
-                || self.remote.has_wakes()
-                || deadline.is_some_and(|deadline| deadline <= now)
-            {
-                return None;
-            }
-            // The log's thread shares this CPU.
-            std::thread::yield_now();
-            now = self.clock.now();
-        }
-        Some(now)
     }
 }

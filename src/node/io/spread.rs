@@ -237,9 +237,8 @@ impl Trend {
         };
         let is_full = |core| idle(core).is_some_and(|idle| idle <= CPU_FULL);
         let is_free = |core| idle(core).is_some_and(|idle| idle >= CPU_FREE);
-        // With `--busy-poll`, a core uses its CPU without any load.
         let is_overloaded = loads[own].min(round.cpu_share).max(round.memory) >= OVERLOADED;
-        // A core that fills its CPU itself, by polling, is not displaced.
+        // A core that fills its CPU itself is not displaced.
         let is_displaced = is_full(own) && round.cpu_share < OVERLOADED;
         let to = (0..loads.len())
             .filter(|&to| loads[to] < BUSY && (is_overloaded || is_displaced && is_free(to)))

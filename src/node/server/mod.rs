@@ -268,7 +268,7 @@ pub fn run(config: Config) -> Result<(), ServerError> {
     }
     signals::watch(stop).map_err(system("watch signals"))?;
     drop(exit_on_signal);
-    let cores = match placement::start(places, config.placement.busy_poll, core_main) {
+    let cores = match placement::start(places, core_main) {
         Err(StartError::Work { source, .. }) if source.is::<StoppedEarly>() => {
             if source.downcast_ref() == Some(&StoppedEarly { is_removed: true }) {
                 removed::end(&log_directory);

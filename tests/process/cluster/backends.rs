@@ -65,7 +65,7 @@ fn directory_moves() {
             "epoll",
             false,
         ),
-        (vec!["--busy-poll", "--wal-write=mapped"], best, true),
+        (vec!["--wal-write=mapped"], best, true),
     ];
     for (start, (flags, backend, is_mapped)) in starts.into_iter().enumerate() {
         group.options[0].extra = flags.into_iter().map(String::from).collect();

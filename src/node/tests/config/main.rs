@@ -248,8 +248,8 @@ fn refusals() {
         1,
     );
     check_refused(
-        "--busy-poll-time=-1s",
-        "--busy-poll-time=-1s is out of range: it must be zero or more",
+        "--max-learners=-1",
+        "--max-learners=-1 is out of range: it must be zero or more",
         1,
     );
 }
@@ -376,7 +376,7 @@ fn every_flag_keeps_its_promise() {
 #[test]
 fn all_mistakes_are_told_at_once() {
     check_refused(
-        "--proxy=on --nmae m1 --heartbeat-interval=fast --key-file=/a.key --busy-poll-time=-5s \
+        "--proxy=on --nmae m1 --heartbeat-interval=fast --key-file=/a.key --checkpoint-payload-bytes=5 \
          --listen-peer-urls=https://10.0.0.1:2380 --max-request-bytes=0",
         "the configuration has 7 errors\n\
          - flag provided but not defined: -nmae\n\
@@ -386,7 +386,7 @@ fn all_mistakes_are_told_at_once() {
          - --max-request-bytes=0 is out of range: it must be 1 to 15728640 (the largest entry of the log)\n\
          - --key-file=/a.key needs --cert-file\n\
          - --listen-peer-urls=https://10.0.0.1:2380 needs --peer-cert-file\n\
-         - --busy-poll-time=-5s is out of range: it must be zero or more",
+         - --checkpoint-payload-bytes=5 is out of range: it must be 1048576 or more",
         2,
     );
     let variables = [("ETCD_ELECTION_TIMEOUT", "300"), ("ETCD_SHARDS", "x")];
@@ -562,6 +562,15 @@ fn file() {
         "listen-peer-urls: unix://10.0.0.1:2380",
         "listen-peer-urls: unix://10.0.0.1:2380 (kontiki.yaml, line 1) is not supported",
     );
+}
+
+/// Goal: the flags for polling, which released versions have, are accepted with a warning.
+#[test]
+fn busy_polling_has_no_effect() {
+    let options = ["--busy-poll=true", "--busy-poll-time=5ms"];
+    let (config, notices) = read(&options.join(" "), &[], None).expect("valid");
+    assert_eq!(config, run(""));
+    assert_eq!(without_effect(&notices), options);
 }
 
 /// Goal: help and version are requested whatever else a well-formed line says.
