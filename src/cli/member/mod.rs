@@ -80,7 +80,7 @@ pub(crate) fn read_configuration(words: &[String]) -> Result<Invocation, ConfigE
             *text = etcd_names::with_etcd_version_first(text);
         }
         (program, Invocation::Run(config, _))
-            if program == Program::Etcd || config.imports_etcd_data =>
+            if program == Program::Etcd || config.flags.is_on("import-etcd-data") =>
         {
             etcd_names::use_default_of_etcd(config);
         }

@@ -13,6 +13,7 @@ use super::backups::Backups;
 use super::callers::SignedTokens;
 use super::relay::MigrationSource;
 use crate::budget::ClientMemory;
+use crate::config::FlagValues;
 use crate::driver::demand::Demand;
 use crate::driver::leaders::Leaders;
 use crate::io::spread::Loads;
@@ -90,10 +91,8 @@ pub struct EdgeConfig {
     pub signed_tokens: Option<Arc<SignedTokens>>,
     /// `--bcrypt-cost`, 4 to 31.
     pub bcrypt_cost: u32,
-    /// `--enable-grpc-gateway`.
-    pub has_gateway: bool,
-    /// `--enable-v2`.
-    pub has_v2: bool,
+    /// Flags that have no field here.
+    pub flags: FlagValues,
     /// `None` with `--console=false`, and without the gateway.
     pub console: Option<Arc<Console>>,
     /// Counters of all cores.
@@ -133,8 +132,7 @@ impl Default for EdgeConfig {
             prefixes: Prefixes::default(),
             signed_tokens: None,
             bcrypt_cost: 10,
-            has_gateway: true,
-            has_v2: false,
+            flags: FlagValues::default(),
             console: None,
             metrics: Arc::default(),
             audit: None,

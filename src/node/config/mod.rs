@@ -9,6 +9,7 @@ mod cores;
 mod document;
 mod error;
 mod file;
+mod flag_values;
 pub mod flags;
 mod founding;
 pub mod gates;
@@ -31,6 +32,7 @@ use args::CommandLine;
 pub use cores::CPU_NUMBER_MAX;
 pub use document::read_yaml;
 pub use error::{ConfigError, ConfigErrors, EXIT_SETTINGS, EXIT_USAGE};
+pub use flag_values::FlagValues;
 pub use founding::discovered;
 pub(crate) use founding::texts;
 pub use given::{FileLine, Given, Place, Sources};
@@ -55,6 +57,8 @@ pub use crate::tls::{ClientFiles, TlsSettings, TlsVersion};
 /// Settings of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
+    /// Flags that need no check, and so have no field here.
+    pub flags: FlagValues,
     /// Name of the member, for operators.
     pub name: String,
     /// Directory of its data.
@@ -75,22 +79,14 @@ pub struct Config {
     pub limits: Limits,
     /// Pings on client connections.
     pub keepalive: Keepalive,
-    /// Whether other processes may listen on the same ports.
-    pub reuse_port: bool,
     /// TLS for clients. `None` if no listen URL wants it.
     pub client_tls: Option<TlsSettings>,
     /// TLS between members. `None` if no peer URL wants it.
     pub peer_tls: Option<TlsSettings>,
     /// Tokens and passwords.
     pub auth: AuthSettings,
-    /// Whether this member becomes the only member of a new cluster.
-    pub force_new_cluster: bool,
-    /// Whether etcd's files in the data directory are converted.
-    pub imports_etcd_data: bool,
     /// Cluster that clients are passed through to until a migration is finished.
     pub migration: Option<MigrationSettings>,
-    /// Whether all memory is locked.
-    pub memory_mlock: bool,
     /// Origins of allowed browser calls.
     pub cors: AllowList,
     /// Host names that plain HTTP requests may have.
@@ -99,12 +95,6 @@ pub struct Config {
     pub log: LogSettings,
     /// Whether the durations of calls are measured.
     pub has_extensive_metrics: bool,
-    /// Whether the calls are offered as JSON.
-    pub has_gateway: bool,
-    /// `--enable-v2`.
-    pub has_v2: bool,
-    /// Whether `/ui` is served.
-    pub has_console: bool,
     /// Duration above which a unary request is logged; `None`: never.
     pub slow_request: Option<Duration>,
     /// Time after which a watch that wants it gets an empty response.

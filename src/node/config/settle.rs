@@ -23,9 +23,10 @@ use super::founding::{self, InitialMembers};
 use super::report::Report;
 use super::sources::Settings;
 use super::{
-    AllowList, AutoCompaction, ClusterState, Config, Cores, InitialCluster, IoBackend, Keepalive,
-    Kind, Limits, ListenUrl, LogFormat, LogLevel, LogOutput, LogSettings, MembershipSettings,
-    Notice, Placement, RaftSettings, Url, UrlFault, Urls, Value, WalWrite, flags, gates,
+    AllowList, AutoCompaction, ClusterState, Config, Cores, FlagValues, InitialCluster, IoBackend,
+    Keepalive, Kind, Limits, ListenUrl, LogFormat, LogLevel, LogOutput, LogSettings,
+    MembershipSettings, Notice, Placement, RaftSettings, Url, UrlFault, Urls, Value, WalWrite,
+    flags, gates,
 };
 
 type UrlParser = fn(&str) -> Result<Url, UrlFault>;
@@ -71,6 +72,7 @@ impl Checker<'_> {
         self.choose("logger", "zap", |word| (word == "zap").then_some(()));
         let urls = self.urls();
         Config {
+            flags: FlagValues::new(settings),
             raft: self.raft(),
             auth: self.auth(),
             membership: self.membership(),
@@ -80,20 +82,13 @@ impl Checker<'_> {
                 interval: self.positive_span("grpc-keepalive-interval"),
                 timeout: self.positive_span("grpc-keepalive-timeout"),
             },
-            reuse_port: settings.bool("socket-reuse-port"),
             client_tls: self.client_tls(&urls, data_dir.as_ref()),
             peer_tls: self.peer_tls(&urls, data_dir.as_ref()),
             has_default_data_dir: settings.text("data-dir").is_empty(),
-            force_new_cluster: settings.bool("force-new-cluster"),
-            imports_etcd_data: settings.bool("import-etcd-data"),
             migration: self.migration(),
-            memory_mlock: settings.bool("memory-mlock"),
             cors: allow_list(settings, "cors"),
             host_whitelist: allow_list(settings, "host-whitelist"),
             log: self.log(),
-            has_v2: settings.bool("enable-v2"),
-            has_gateway: settings.bool("enable-grpc-gateway"),
-            has_console: settings.bool("console"),
             has_extensive_metrics: self.has_extensive_metrics(),
             slow_request: self.positive_span("warning-unary-request-duration"),
             watch_notify_interval: self.watch_notify_interval(),

@@ -224,7 +224,7 @@ impl Settings {
         }
     }
 
-    fn value(&self, name: &'static str) -> Value {
+    pub(super) fn value(&self, name: &'static str) -> Value {
         match self.by_flag.get(name) {
             Some(setting) => setting.value.clone(),
             None => default_of(row(name)),

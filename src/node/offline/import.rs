@@ -113,7 +113,7 @@ pub(crate) fn import_etcd_data(config: &Config) -> Result<(), ImportError> {
     .make(&directory, vec![state])?;
     Mark::RESTORED.remove(home)?;
     imported::finish(home)?;
-    if config.has_v2 {
+    if config.flags.is_on("enable-v2") {
         tracing::warn!(
             "etcd's v2 keys are not imported: copy them from a running etcd with `kontiki ctl copy-v2`"
         );

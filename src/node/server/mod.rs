@@ -293,7 +293,7 @@ fn prepare_process(config: &Config) -> Result<preflight::Limits, ServerError> {
     fatal::install_panic_hook();
     let process = preflight::check()?;
     backend::choose(config.placement.io_backend)?;
-    if config.memory_mlock
+    if config.flags.is_on("memory-mlock")
         && let Err(refused) = preflight::lock_memory(&process)
     {
         tracing::warn!("--memory-mlock has no effect: {refused}");
@@ -304,10 +304,10 @@ fn prepare_process(config: &Config) -> Result<preflight::Limits, ServerError> {
 
 /// Opens the data directory, after an import or `--force-new-cluster` has rewritten it.
 fn open_directory(config: &Config) -> Result<DataDirectory, ServerError> {
-    if config.imports_etcd_data {
+    if config.flags.is_on("import-etcd-data") {
         import::import_etcd_data(config).map_err(Box::new)?;
     }
-    let has_force = config.force_new_cluster
+    let has_force = config.flags.is_on("force-new-cluster")
         && (Mark::FORCED.is_set(&config.data_dir)? || stateful_set::may_force(config)?);
     if has_force {
         force::force_new_cluster(config).map_err(Box::new)?;
@@ -323,7 +323,7 @@ fn write_mode(config: &Config, log_directory: &Path) -> WriteMode {
     match config.placement.wal_write {
         Some(mode) => mode,
         // Each mapped segment would be locked as a whole.
-        None if config.memory_mlock => WriteMode::Written,
+        None if config.flags.is_on("memory-mlock") => WriteMode::Written,
         None => WriteMode::best_for(log_directory),
     }
 }
@@ -455,7 +455,7 @@ impl Sockets {
             if has_both_schemes && !url.is_secure() {
                 continue;
             }
-            let socket = open_socket(url, config.reuse_port)?;
+            let socket = open_socket(url, config.flags.is_on("socket-reuse-port"))?;
             // Accepted sockets inherit it. Ignore errors: Unix sockets and some sandboxes lack the option.
             let _set = socket.socket().set_tcp_keepalive(&CLIENT_KEEPALIVE);
             if offer == for_clients {
@@ -474,7 +474,7 @@ impl Sockets {
             });
         }
         for url in &urls.listen_peer {
-            let listener = open_socket(url, config.reuse_port)?;
+            let listener = open_socket(url, config.flags.is_on("socket-reuse-port"))?;
             crate::io::retransmission::shorten(listener.socket());
             sockets.peers.push(listener);
         }

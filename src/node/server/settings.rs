@@ -198,9 +198,8 @@ pub(super) fn edge_config(
         is_learner: Arc::default(),
         demand: Arc::new(Demand::new(core_count, prefixes.shard_count())),
         leaders: Arc::default(),
-        has_gateway: config.has_gateway,
-        has_v2: config.has_v2,
-        console: (config.has_console && config.has_gateway)
+        flags: config.flags.clone(),
+        console: (config.flags.is_on("console") && config.flags.is_on("enable-grpc-gateway"))
             .then(|| Arc::new(crate::rpc::Console::new(config.raft.election_timeout))),
         signed_tokens: signed_tokens.map(Arc::new),
         bcrypt_cost: config.auth.bcrypt_cost,

@@ -107,7 +107,7 @@ fn check_ports(plan: &LocalMember) -> Result<(), ListenError> {
     };
     let urls = config.urls.listen_client.iter();
     urls.chain(&config.urls.listen_peer)
-        .filter(|url| url.socket_file().is_none() && !config.reuse_port)
+        .filter(|url| url.socket_file().is_none() && !config.flags.is_on("socket-reuse-port"))
         .try_for_each(|url| net::open(url.socket_address(), Sharing::Exclusive).map(drop))
 }
 

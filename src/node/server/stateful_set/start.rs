@@ -133,7 +133,7 @@ impl Pod<'_> {
         let view = ClusterView::of_waiting(self.set.peer_url(self.set.ordinal), former);
         let mut servers = Vec::new();
         for url in &self.config.urls.listen_peer {
-            let listener = open_socket(url, self.config.reuse_port)?;
+            let listener = open_socket(url, self.config.flags.is_on("socket-reuse-port"))?;
             let (tls, hosts) = (Arc::clone(self.tls), self.set.hosts.clone());
             servers.push(join::serve(listener, tls, hosts, view.clone()));
         }

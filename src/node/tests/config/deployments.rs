@@ -227,7 +227,13 @@ fn test_setups_and_old_manifests() {
     let line = "--enable-v2=true --proxy off --debug --log-package-levels etcdserver=DEBUG";
     let (config, notices) = read(line, &[], None).unwrap_or_else(|errors| panic!("{errors}"));
     assert_eq!(config.log.level, super::LogLevel::Debug);
-    assert_eq!((config.has_v2, without_effect(&notices).len()), (true, 1));
+    assert_eq!(
+        (
+            config.flags.is_on("enable-v2"),
+            without_effect(&notices).len()
+        ),
+        (true, 1)
+    );
     assert_eq!(
         run("--debug --log-level=warn").log.level,
         super::LogLevel::Warn

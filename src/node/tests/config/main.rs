@@ -100,7 +100,7 @@ fn defaults() {
     assert_eq!(config.raft.election_timeout, Duration::from_secs(1));
     assert_eq!(config.raft.heartbeat_interval, Duration::from_millis(100));
     assert!(config.raft.pre_vote);
-    assert!(!config.reuse_port);
+    assert!(!config.flags.is_on("socket-reuse-port"));
     assert_eq!(config.slow_request, Some(Duration::from_millis(300)));
     assert_eq!(config.limits.quota_bytes, Some(2_147_483_648));
     assert_eq!(config.limits.txn_operations_max, 128);
@@ -143,7 +143,7 @@ fn flags_reach_the_config() {
     assert_eq!(config.limits.quota_bytes, None);
     assert_eq!(config.limits.txn_operations_max, 9);
     assert_eq!(config.limits.request_size_bytes_max, 1 << 20);
-    assert!(config.reuse_port);
+    assert!(config.flags.is_on("socket-reuse-port"));
     assert_eq!(config.slow_request, None);
     assert_eq!(config.limits.concurrent_streams_max, u32::MAX);
     assert_eq!(
@@ -486,7 +486,7 @@ fn environment() {
         (config.name.as_str(), config.placement.cores),
         ("m2", Cores::Count(2))
     );
-    assert!(config.reuse_port);
+    assert!(config.flags.is_on("socket-reuse-port"));
     assert_eq!(config.data_dir.to_str(), Some("m2.kontiki"));
     let fields: Vec<_> = notices
         .iter()
