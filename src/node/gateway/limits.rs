@@ -33,7 +33,3 @@ pub(super) const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Time between two log lines about a lasting fault.
 pub(super) const LOG_INTERVAL: Duration = Duration::from_mins(1);
-/// Connections to `--metrics-addr`.
-pub(super) const PAGE_CONNECTIONS_MAX: usize = 32;
-pub(super) const PAGE_REQUEST_BYTES_MAX: usize = 16 << 10;
-pub(super) const PAGE_TIME_MAX: Duration = Duration::from_secs(5);

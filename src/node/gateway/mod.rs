@@ -41,6 +41,7 @@ use crate::io::executor::{self, ExecutorError, Queue, spawn_local};
 use crate::io::net::{self, ListenError, Listener, Sharing};
 use crate::io::preflight::{self, PreflightError};
 use crate::io::{mailbox, signals, systemd};
+use crate::observe::status_port;
 use crate::tls::ClientFiles;
 
 pub struct Settings {
@@ -126,7 +127,7 @@ pub fn run(mut settings: Settings) -> Result<(), GatewayError> {
         let _pages = metrics.map(|listener| {
             spawn_local(
                 Queue::Background,
-                pages::serve(listener, Rc::clone(&gateway)),
+                status_port::serve(listener, Rc::clone(&gateway)),
             )
         });
         let _clients = spawn_local(Queue::Connections, connection::serve(clients, gateway));

@@ -205,6 +205,16 @@ fn local_address(socket: &Socket) -> io::Result<SocketAddr> {
         .ok_or_else(|| io::Error::other("not an internet socket"))
 }
 
+impl TryFrom<std::net::TcpListener> for Listener {
+    type Error = io::Error;
+
+    fn try_from(listener: std::net::TcpListener) -> io::Result<Listener> {
+        listener.set_nonblocking(true)?;
+        let local = listener.local_addr()?;
+        Listener::new(listener.into(), local)
+    }
+}
+
 impl Listener {
     fn new(socket: Socket, local: SocketAddr) -> io::Result<Listener> {
         socket.listen(LISTEN_BACKLOG)?;

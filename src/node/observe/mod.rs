@@ -7,6 +7,7 @@
 //! metrics            the page /metrics
 //! console            the state that the console shows    -> sampler, latencies
 //! advice             findings and timeouts, from metrics
+//! status_port        /health and /metrics of the TCP gateway and of a continuous backup
 //! ```
 
 pub mod advice;
@@ -20,3 +21,4 @@ pub(crate) mod notes;
 pub(crate) mod observer;
 pub(crate) mod partial_calls;
 pub(crate) mod sampler;
+pub mod status_port;

@@ -1,23 +1,21 @@
 //! The metrics and the health of a follower, and the thread that serves them.
 
-use std::fmt::Write as _;
-use std::io::{self, Read as _, Write as _};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kontiki_node::client::{TICK, now, pause};
+use kontiki_node::io::backend::Backend;
+use kontiki_node::io::executor;
+use kontiki_node::io::net::Listener;
+use kontiki_node::observe::status_port::{self, Family, Status, single};
 
 use super::lane::lock;
 use super::milliseconds;
 use crate::changes::{Position, wall_ms};
 use crate::terminal::failure::{Failure, Outcome};
 
-/// Limits of one request. The thread serves one connection at a time.
-const REQUEST_TIME_MAX: Duration = Duration::from_secs(2);
-const REQUEST_BYTES_MAX: usize = 16 << 10;
 /// Lag above which `/health` fails, beside two segment intervals.
 const LAG_MAX: Duration = Duration::from_mins(1);
 
@@ -60,7 +58,7 @@ impl Held {
 }
 
 impl Metrics {
-    #[expect(clippy::disallowed_methods, reason = "a blocking thread has no core")]
+    #[expect(clippy::disallowed_methods, reason = "0.0.0.0 means only IPv4 here")]
     pub(super) fn start(
         address: Option<SocketAddr>,
         segment_interval: Duration,
@@ -76,13 +74,13 @@ impl Metrics {
         });
         if let Some(address) = address {
             let listener = TcpListener::bind(address)
+                .and_then(Listener::try_from)
                 .map_err(|error| Failure::error(format!("cannot listen on {address}: {error}")))?;
-            let metrics = Arc::clone(&metrics);
+            let pages = Pages(Arc::clone(&metrics));
             std::thread::spawn(move || {
-                for stream in listener.incoming() {
-                    if stream.and_then(|stream| metrics.serve(stream)).is_err() {
-                        pause(TICK);
-                    }
+                let serving = status_port::serve(listener, pages);
+                if let Err(error) = executor::run_on(Backend::Epoll, serving) {
+                    eprintln!("Warning: cannot serve --listen-metrics: {error}");
                 }
             });
         }
@@ -112,100 +110,62 @@ impl Metrics {
         let mut held = lock(&self.held);
         *held = Held::nothing(held.revisions.len(), self.started_ms);
     }
+}
 
-    /// Returns the status and the body of `/health`.
-    fn health(&self) -> (&'static str, String) {
-        let held = lock(&self.held).clone();
-        let fault = if self.has_alarm.load(Relaxed) {
+struct Pages(Arc<Metrics>);
+
+impl Status for Pages {
+    const PREFIX: &'static str = "kontiki_backup_";
+
+    fn fault(&self) -> Option<String> {
+        let held = lock(&self.0.held).clone();
+        let fault = if self.0.has_alarm.load(Relaxed) {
             "the source has a CORRUPT alarm".to_owned()
         } else if !held.is_restorable {
             "the newest point is not known to be restorable".to_owned()
-        } else if held.lag_ms() > self.lag_ms_max {
+        } else if held.lag_ms() > self.0.lag_ms_max {
             format!("the archive is {} s behind", held.lag_ms() / 1_000)
         } else {
-            return ("200 OK", "ok\n".to_owned());
+            return None;
         };
-        let body = format!("{fault}; the follower's log has the cause\n");
-        ("503 Service Unavailable", body)
+        Some(format!("{fault}; the follower's log has the cause"))
     }
 
-    fn serve(&self, mut stream: TcpStream) -> io::Result<()> {
-        let (mut request, due) = (Vec::new(), now() + REQUEST_TIME_MAX);
-        stream.set_write_timeout(Some(REQUEST_TIME_MAX))?;
-        while !request.windows(4).any(|bytes| bytes == b"\r\n\r\n") {
-            let mut buffer = [0; 4_096];
-            // Fails for a duration of zero.
-            stream.set_read_timeout(Some(due.since(now())))?;
-            let size = stream.read(&mut buffer)?;
-            if size == 0 || request.len() > REQUEST_BYTES_MAX {
-                return Ok(());
-            }
-            request.extend_from_slice(&buffer[..size]);
-        }
-        let (status, body) = if request.starts_with(b"GET /metrics") {
-            ("200 OK", self.page())
-        } else if request.starts_with(b"GET /health") {
-            self.health()
-        } else {
+    fn metrics(&self) -> Vec<Family> {
+        let held = lock(&self.0.held).clone();
+        let is_restorable = held.is_restorable && !self.0.has_alarm.load(Relaxed);
+        let revision = |(id, &revision)| (format!("{{shard=\"{id}\"}}"), revision as f64);
+        vec![
             (
-                "404 Not Found",
-                "only /metrics and /health are served\n".to_owned(),
-            )
-        };
-        let head = "Content-Type: text/plain; version=0.0.4\r\nConnection: close\r\nContent-Length";
-        let response = format!("HTTP/1.1 {status}\r\n{head}: {}\r\n\r\n{body}", body.len());
-        stream.write_all(response.as_bytes())
-    }
-
-    fn page(&self) -> String {
-        let held = lock(&self.held).clone();
-        let is_restorable = held.is_restorable && !self.has_alarm.load(Relaxed);
-        let seconds = |time_ms: i64| format!("{}.{:03}", time_ms / 1_000, time_ms % 1_000);
-        let mut page = String::new();
-        let mut add = |name: &str, kind: &str, help: &str, values: &[String]| {
-            let name = format!("kontiki_backup_{name}");
-            let _ = writeln!(page, "# HELP {name} {help}\n# TYPE {name} {kind}");
-            for value in values {
-                let _ = writeln!(page, "{name}{value}");
-            }
-        };
-        add(
-            "restorable",
-            "gauge",
-            "1 while the newest point in the archive is known to be restorable.",
-            &[format!(" {}", u8::from(is_restorable))],
-        );
-        add(
-            "lag_seconds",
-            "gauge",
-            "Time since the source last had nothing that the archive lacks.",
-            &[format!(" {}", seconds(held.lag_ms()))],
-        );
-        let revision = |(id, revision)| format!("{{shard=\"{id}\"}} {revision}");
-        add(
-            "revision",
-            "gauge",
-            "Newest revision that can be restored.",
-            &Vec::from_iter(held.revisions.iter().enumerate().map(revision)),
-        );
-        add(
-            "snapshot_timestamp_seconds",
-            "gauge",
-            "Time of the newest snapshot in the archive.",
-            &[format!(" {}", seconds(held.snapshot_ms))],
-        );
-        add(
-            "timelines_total",
-            "counter",
-            "Timelines that this process has started.",
-            &[format!(" {}", self.timeline_count.load(Relaxed))],
-        );
-        add(
-            "errors_total",
-            "counter",
-            "Failed attempts to read the source or to write or check the archive.",
-            &[format!(" {}", self.error_count.load(Relaxed))],
-        );
-        page
+                "restorable",
+                "1 while the newest point in the archive is known to be restorable.",
+                single(is_restorable.into()),
+            ),
+            (
+                "lag_seconds",
+                "Time since the source last had nothing that the archive lacks.",
+                single(held.lag_ms() as f64 / 1e3),
+            ),
+            (
+                "revision",
+                "Newest revision that can be restored.",
+                held.revisions.iter().enumerate().map(revision).collect(),
+            ),
+            (
+                "snapshot_timestamp_seconds",
+                "Time of the newest snapshot in the archive.",
+                single(held.snapshot_ms as f64 / 1e3),
+            ),
+            (
+                "timelines_total",
+                "Timelines that this process has started.",
+                single(self.0.timeline_count.load(Relaxed) as f64),
+            ),
+            (
+                "errors_total",
+                "Failed attempts to read the source or to write or check the archive.",
+                single(self.0.error_count.load(Relaxed) as f64),
+            ),
+        ]
     }
 }
