@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kontiki_engine::base::Instant;
 
-use crate::io::clock::Clock;
+use crate::io::clock::{Clock, pause};
 
 /// Pause before the next attempt, and between two looks at signals and input.
 pub const TICK: Duration = Duration::from_millis(100);
@@ -88,13 +88,6 @@ impl Retry {
 
 pub fn now() -> Instant {
     Clock::new().now()
-}
-
-pub fn pause(span: Duration) {
-    let end = now() + span;
-    while now() < end {
-        std::thread::park_timeout(end.since(now()));
-    }
 }
 
 /// Waits for `span`. Returns false as soon as `is_over` returns true.

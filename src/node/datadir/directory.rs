@@ -15,7 +15,7 @@ use rustix::fs::{FlockOperation, flock, syncfs};
 
 use super::imported::{self, EtcdData};
 use super::private;
-use crate::io::clock::Clock;
+use crate::io::clock::pause;
 
 /// The data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -172,7 +172,7 @@ pub fn lock_file(
     for _ in 0..LOCK_ATTEMPTS {
         match flock(lock, operation) {
             Ok(()) => return Ok(()),
-            Err(rustix::io::Errno::WOULDBLOCK) => std::thread::park_timeout(LOCK_RETRY),
+            Err(rustix::io::Errno::WOULDBLOCK) => pause(LOCK_RETRY),
             Err(errno) => return Err(explain(lock_path, "lock the directory", errno.into())),
         }
     }
@@ -359,12 +359,7 @@ pub(super) fn is_media_error(error: &io::Error) -> bool {
 
 /// Waits before a failed read is repeated, so that a brief outage of shared storage does not count as damage.
 pub(super) fn pause_after_read_error() {
-    let clock = Clock::new();
-    let due = clock.now() + READ_RETRY;
-    // A channel that this thread has used may end a park early.
-    while clock.now() < due {
-        std::thread::park_timeout(due.since(clock.now().min(due)));
-    }
+    pause(READ_RETRY);
 }
 
 /// Returns the error of a call on a file. It does not blame the directory for a missing permission.
@@ -477,7 +472,7 @@ mod tests {
     /// Goal: a pending wake-up of the thread does not shorten the pause before a second read.
     #[test]
     fn pause_outlasts_a_wake_up() {
-        let clock = Clock::new();
+        let clock = crate::io::clock::Clock::new();
         let begun = clock.now();
         std::thread::current().unpark();
         pause_after_read_error();

@@ -20,6 +20,7 @@ use rustix::param::page_size;
 
 use super::directory::is_out_of_space;
 use super::segments::{SPACE_RETRY, drop_cached_pages};
+use crate::io::clock::pause;
 use crate::io::fatal::fatal;
 use crate::io::mmap::{MappedSegment, dirtied_bytes};
 
@@ -142,7 +143,7 @@ impl LogFile {
                     self.path.display()
                 );
             }
-            std::thread::park_timeout(SPACE_RETRY);
+            pause(SPACE_RETRY);
         }
         if is_full {
             tracing::info!(

@@ -14,7 +14,7 @@ use std::time::Duration;
 use kontiki_engine::base::Instant;
 use kontiki_engine::base::limits::{KIB, MIB};
 
-use crate::io::clock::Clock;
+use crate::io::clock::{Clock, pause};
 
 /// Size of a step at full speed.
 const STEP_BYTES_MAX: usize = MIB as usize;
@@ -75,7 +75,7 @@ pub(super) fn step<T>(size_bytes: usize, work: impl FnOnce() -> T) -> T {
     if !rest.is_zero() {
         RESTS.extend_to(step.ended + rest);
         while let Some(left) = RESTS.left(step.ended, clock.now()) {
-            std::thread::park_timeout(left);
+            pause(left);
         }
     }
     result
@@ -86,7 +86,7 @@ pub(super) fn rested<T>(work: impl FnOnce() -> T) -> T {
     let clock = Clock::new();
     let began = clock.now();
     let result = work();
-    std::thread::park_timeout(REST_MAX.min(clock.now().since(began)));
+    pause(REST_MAX.min(clock.now().since(began)));
     result
 }
 

@@ -22,7 +22,7 @@ use super::log_reads::LogReads;
 use crate::datadir::diverged;
 use crate::datadir::known;
 use crate::io::background::spawn_background;
-use crate::io::clock::Clock;
+use crate::io::clock::{Clock, pause};
 use crate::io::executor::{Sleep, poll_timer, sleep};
 use crate::io::fatal::fatal;
 use crate::io::mailbox::{Receiver, Sender, mailbox};
@@ -281,7 +281,7 @@ fn store_known_members(directory: &Path, known: &KnownMembers) {
         match known::store(directory, known) {
             Ok(()) => return,
             Err(error) if error.is_out_of_space() => {
-                std::thread::park_timeout(SPACE_RETRY);
+                pause(SPACE_RETRY);
             }
             Err(error) => fatal(error),
         }

@@ -6,7 +6,6 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 use std::task::{Context, Poll};
-use std::thread::park_timeout;
 use std::time::Duration;
 
 use crossbeam::channel::{self, bounded};
@@ -15,6 +14,7 @@ use kontiki_engine::wal::SegmentSequence;
 
 use crate::datadir::read::read_part;
 use crate::io::background::spawn_background;
+use crate::io::clock::pause;
 use crate::io::fatal::fatal;
 use crate::io::mailbox::{Receiver, Sender, mailbox};
 
@@ -104,7 +104,7 @@ fn read_requests(
                         "cannot read the log for a follower, trying again: {error}"
                     );
                 }
-                park_timeout(RETRY_PAUSE);
+                pause(RETRY_PAUSE);
                 Vec::new()
             }
         };

@@ -44,6 +44,16 @@ impl Default for Clock {
     }
 }
 
+/// Blocks this thread for all of `span`. For retries and pacing in commands and background threads, never on a core.
+pub fn pause(span: Duration) {
+    let clock = Clock::new();
+    let end = clock.now() + span;
+    // A channel that this thread has used may end a park early.
+    while clock.now() < end {
+        std::thread::park_timeout(end.since(clock.now()));
+    }
+}
+
 /// Time since the machine started, sleep included.
 #[expect(
     clippy::disallowed_methods,

@@ -10,7 +10,7 @@ use crossbeam::channel::{Sender, bounded};
 use kontiki_engine::base::Instant;
 
 use super::background::spawn_background;
-use super::clock::Clock;
+use super::clock::{Clock, pause};
 
 /// Time of one measurement. The kernel counts in steps of 10 ms.
 const SPAN: Duration = Duration::from_millis(100);
@@ -80,7 +80,7 @@ impl Measured {
             Some((Clock::new().now(), parse(&stat, &self.cpus)?))
         };
         let (began, before) = read()?;
-        std::thread::park_timeout(SPAN);
+        pause(SPAN);
         let (ended, after) = read()?;
         let span = ended.since(began).max(SPAN);
         for ((percent, before), after) in self.percent.iter().zip(before).zip(after) {
@@ -123,7 +123,7 @@ mod tests {
         let mut attempts = 0..1_000;
         while idle.percent(clock.now()).is_empty() {
             attempts.next().expect("a measurement");
-            std::thread::park_timeout(SPAN / 2);
+            pause(SPAN / 2);
         }
         assert!(idle.percent(clock.now() + 100 * AGE_MAX).is_empty());
     }

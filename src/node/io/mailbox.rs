@@ -109,7 +109,7 @@ impl<T> Sender<T> {
                 Err(SendError::Closed(_)) => return false,
                 Err(SendError::Full(back)) => batch = back,
             }
-            std::thread::park_timeout(SEND_RETRY);
+            super::clock::pause(SEND_RETRY);
         }
     }
 

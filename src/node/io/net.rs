@@ -17,7 +17,7 @@ use rustix::buffer::spare_capacity;
 use rustix::net::{RecvFlags, SendFlags, SocketFlags};
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 
-use super::clock::Clock;
+use super::clock::{Clock, pause};
 use super::executor;
 use super::reactor::{Direction, Watched};
 use crate::limits::EDGE_OVERLOAD_LOG_INTERVAL;
@@ -151,7 +151,7 @@ fn once_free(bind: impl Fn() -> io::Result<Socket>) -> io::Result<Socket> {
     for _ in 0..BIND_ATTEMPTS {
         match bind() {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-                std::thread::park_timeout(BIND_RETRY);
+                pause(BIND_RETRY);
             }
             result => return result,
         }

@@ -391,11 +391,7 @@ mod tests {
         let cpu = choose(&CoreRequest::Count(1)).expect("one core")[0];
         let work = |core: Core, (), ready: Ready| async move {
             ready.succeed();
-            let clock = crate::io::clock::Clock::new();
-            let end = clock.now() + CORE_FROZEN;
-            while clock.now() < end {
-                std::thread::park_timeout(CORE_FROZEN);
-            }
+            crate::io::clock::pause(CORE_FROZEN);
             crate::io::executor::yield_to_io().await;
             assert!(core.stats.read().freezes >= 1);
             assert!(core.stats.take_freeze() >= Some(CORE_FROZEN));

@@ -16,6 +16,7 @@ use kontiki_etcd::api::status::Code;
 use super::peer_urls::is_among;
 use crate::config::texts;
 use crate::config::{self, ClientAccess, Config, ConfigError, Discovery, Founding, Url};
+use crate::io::clock::pause;
 use crate::io::dns::{Resolver, is_refusal};
 use crate::rpc::client::{CallError, Client, ClientError, Retry};
 
@@ -231,6 +232,6 @@ fn register(
                 );
             }
         }
-        std::thread::park_timeout(LOOK_PAUSE);
+        pause(LOOK_PAUSE);
     }
 }

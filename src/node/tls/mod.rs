@@ -43,6 +43,7 @@ pub use self::rejection::explain;
 pub use self::self_signed::SelfSigned;
 use self::trust::Trust;
 use crate::io::clock;
+use crate::io::clock::pause;
 use crate::io::pool::Pool;
 
 /// Pause between two looks at the files.
@@ -333,7 +334,7 @@ fn versions(settings: &TlsSettings) -> Vec<Option<FileVersion>> {
 /// Loads changed files, as long as the member runs. Logs each warning once.
 fn follow(tls: &Weak<Tls>, mut loaded: Vec<Option<FileVersion>>, mut logged: BTreeSet<String>) {
     loop {
-        std::thread::park_timeout(LOOK);
+        pause(LOOK);
         let Some(tls) = tls.upgrade() else {
             return;
         };

@@ -5,7 +5,7 @@ use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kontiki_harness::server::{Starting, free_port};
 use rcgen::{
@@ -20,7 +20,7 @@ use rustls::{
     SupportedProtocolVersion, version,
 };
 
-use crate::cluster::group::{Group, TIME_MAX, wait_for_text};
+use crate::cluster::group::{Group, TIME_MAX, eventually, wait_for_text};
 
 const DAY: Duration = Duration::from_hours(24);
 
@@ -214,15 +214,6 @@ fn send(port: u16, client: &Arc<ClientConfig>, request: &[u8]) -> String {
         .write_all(request)
         .and_then(|()| stream.read_to_end(&mut response));
     String::from_utf8_lossy(&response).into_owned()
-}
-
-#[track_caller]
-fn eventually(mut holds: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !holds() {
-        assert!(start.elapsed() < TIME_MAX, "the condition never held");
-        std::thread::park_timeout(Duration::from_millis(50));
-    }
 }
 
 /// Goal: each list in the file counts, however it writes the name of its CA, and only for that CA.

@@ -6,13 +6,12 @@ mod proofs;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
-use std::time::{Duration, Instant};
 
 use kontiki_harness::client::block_on;
 use kontiki_harness::messages::{KeyValue, RANGE, RangeRequest, RangeResponse};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::cluster::group::{Group, TIME_MAX, program, put, wait_for_text};
+use crate::cluster::group::{Group, program, put, wait_for, wait_for_text};
 
 struct Follower {
     child: Child,
@@ -111,14 +110,10 @@ fn check_refused(source: &Group, flags: &str, expected: &str) {
 /// Waits until the listing has a text, and returns the listing.
 #[track_caller]
 fn listed(source: &Group, text: &str) -> String {
-    let start = Instant::now();
-    loop {
-        match restore(source, "--list") {
-            Ok(listing) if listing.contains(text) => return listing,
-            other => assert!(start.elapsed() < TIME_MAX, "{text}: {other:?}"),
-        }
-        std::thread::park_timeout(Duration::from_millis(50));
-    }
+    wait_for(|| match restore(source, "--list") {
+        Ok(listing) if listing.contains(text) => Ok(listing),
+        other => Err(format!("{text}: {other:?}")),
+    })
 }
 
 /// Starts a member on a point.

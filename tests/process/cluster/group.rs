@@ -1,5 +1,6 @@
 //! Three members as processes, and what the tests ask them.
 
+use std::fmt::Display;
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -183,17 +184,30 @@ pub(crate) async fn ask(options: &ServerOptions) -> Option<StatusResponse> {
     status_of(options.client_address(), ASK_TIME_MAX).await
 }
 
+/// Repeats `look` until it succeeds. After [`TIME_MAX`], fails with its last error.
+#[track_caller]
+pub(crate) fn wait_for<T, E: Display>(mut look: impl FnMut() -> Result<T, E>) -> T {
+    let start = Instant::now();
+    loop {
+        match look() {
+            Ok(found) => return found,
+            Err(error) => assert!(start.elapsed() < TIME_MAX, "{error}"),
+        }
+        std::thread::sleep(LOOK);
+    }
+}
+
+#[track_caller]
+pub(crate) fn eventually(mut holds: impl FnMut() -> bool) {
+    wait_for(|| holds().then_some(()).ok_or("the condition never held"));
+}
+
 /// Waits for a text in a log.
 pub(crate) fn wait_for_text(log: &Path, text: &str) {
-    let start = Instant::now();
-    while !read_text(log).contains(text) {
-        assert!(
-            start.elapsed() < TIME_MAX,
-            "`{text}` is not in {}",
-            log.display()
-        );
-        std::thread::park_timeout(LOOK);
-    }
+    wait_for(|| match read_text(log).contains(text) {
+        true => Ok(()),
+        false => Err(format!("`{text}` is not in {}", log.display())),
+    });
 }
 
 /// Returns a memory file system if it has room. Each member fills 128 MiB of segments at its start, so on a disk these

@@ -1,6 +1,6 @@
 //! Members that are added, promoted, removed and replaced while clients write.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kontiki_harness::client::{CallError, Client, block_on};
 use kontiki_harness::messages::pb::kontiki::ReplaceMemberRequest;
@@ -13,7 +13,7 @@ use kontiki_harness::messages::{
 use kontiki_harness::server::{Server, ServerOptions, Starting, free_port};
 use kontiki_node::datadir::known;
 
-use crate::cluster::group::{Group, TIME_MAX, ask, get, program, put, wait_for_text};
+use crate::cluster::group::{Group, TIME_MAX, ask, eventually, get, program, put, wait_for_text};
 use crate::cluster::writers::Writers;
 
 /// Path of Kontiki's own Admin.ReplaceMember.
@@ -96,11 +96,7 @@ impl Group {
     /// Waits until a learner has a vote.
     fn wait_for_vote(&self, id: u64) {
         let votes = |member: &Member| member.id == id && !member.is_learner;
-        let start = Instant::now();
-        while !self.listed().iter().any(votes) {
-            assert!(start.elapsed() < TIME_MAX, "it is still a learner");
-            std::thread::park_timeout(PROMOTE_PAUSE);
-        }
+        eventually(|| self.listed().iter().any(votes));
     }
 
     /// Waits for the end of a member that was removed.
@@ -278,12 +274,11 @@ fn learner_accepts_few_calls() {
         read.expect("an answer");
     });
     let promote = MemberPromoteRequest { id: learner };
-    while group
-        .call::<MemberPromoteResponse>(MEMBER_PROMOTE, &promote)
-        .is_err()
-    {
-        std::thread::park_timeout(PROMOTE_PAUSE);
-    }
+    eventually(|| {
+        group
+            .call::<MemberPromoteResponse>(MEMBER_PROMOTE, &promote)
+            .is_ok()
+    });
     block_on(async {
         let client = group.client(3).await;
         while put(&client, "key", "w").await.is_err() {

@@ -3,7 +3,6 @@
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::{Child, Command};
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kontiki_engine::shard::event::MigrationStep;
@@ -12,7 +11,7 @@ use kontiki_harness::client::block_on;
 use kontiki_harness::messages::request_op::Request;
 use kontiki_harness::messages::*;
 
-use crate::cluster::group::{Group, TIME_MAX, program, wait_for_text};
+use crate::cluster::group::{Group, eventually, program, wait_for_text};
 
 mod mismatch;
 
@@ -138,11 +137,8 @@ impl Migration {
             let line = group.ctl(0, "--local endpoint hashkv").expect("a hash");
             line.split_once(", ").expect("fields").1.to_owned()
         };
-        let (begun, expected) = (Instant::now(), hash(&self.source));
-        while hash(&self.copy) != expected {
-            assert!(begun.elapsed() < TIME_MAX, "{:?}", self.run("status"));
-            std::thread::park_timeout(Duration::from_millis(100));
-        }
+        let expected = hash(&self.source);
+        eventually(|| hash(&self.copy) == expected);
     }
 }
 

@@ -4,12 +4,12 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kontiki_harness::client::{Client, block_on};
 use tokio::task::JoinSet;
 
-use crate::cluster::group::{Group, TIME_MAX, get, put};
+use crate::cluster::group::{Group, eventually, get, put};
 
 const WRITERS: usize = 4;
 /// For one put. After it the writer asks another member.
@@ -62,13 +62,9 @@ impl Writers {
 
     /// Waits until more puts are acknowledged.
     pub(crate) fn wait_for_more(&self, count: usize) {
-        let start = Instant::now();
         let acknowledged = || lock(&self.state.acknowledged).len();
         let goal = acknowledged() + count;
-        while acknowledged() < goal {
-            assert!(start.elapsed() < TIME_MAX, "writes do not go on");
-            std::thread::park_timeout(PAUSE);
-        }
+        eventually(|| acknowledged() >= goal);
     }
 
     /// Stops, and checks that every member that runs has every acknowledged put.

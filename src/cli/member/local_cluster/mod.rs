@@ -14,7 +14,7 @@ use kontiki_node::client;
 use kontiki_node::config::{ClientAccess, ConfigError, Invocation, Url};
 use kontiki_node::datadir::directory::permission;
 use kontiki_node::datadir::private;
-use kontiki_node::io::clock::Clock;
+use kontiki_node::io::clock::{Clock, pause};
 use kontiki_node::io::net::{self, ListenError, Sharing};
 use kontiki_node::io::placement::{self, CoreRequest, PlacementError};
 use kontiki_node::observe::advice::metrics::Metrics;
@@ -116,7 +116,7 @@ fn await_start(members: &mut Processes, access: &ClientAccess) -> Result<bool, L
     let clock = Clock::new();
     let mut report_at = Some(clock.now() + SLOW_START);
     loop {
-        std::thread::park_timeout(PROBE_INTERVAL);
+        pause(PROBE_INTERVAL);
         if members.forward_signals(false) {
             return Ok(false);
         }

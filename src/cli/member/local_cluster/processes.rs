@@ -12,7 +12,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use kontiki_engine::base::Instant;
-use kontiki_node::io::clock::Clock;
+use kontiki_node::io::clock::{Clock, pause};
 use rustix::process::{Pid, Signal, kill_process};
 use signal_hook::consts::signal::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -125,7 +125,7 @@ impl Processes {
                 break;
             }
             if !matches!(self.reap(), Ok(Some(_))) {
-                std::thread::park_timeout(PROBE_INTERVAL);
+                pause(PROBE_INTERVAL);
             }
         }
         self.signal(Signal::KILL);

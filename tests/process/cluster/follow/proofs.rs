@@ -27,18 +27,13 @@ impl Follower {
 /// Waits until a page of a follower has a text.
 #[track_caller]
 fn await_page(port: u16, path: &str, text: &str) {
-    let start = Instant::now();
-    loop {
+    wait_for(|| {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("a connection");
         let request = format!("GET {path} HTTP/1.0\r\n\r\n");
         stream.write_all(request.as_bytes()).expect("sent");
         let page = std::io::read_to_string(stream).expect("a page");
-        if page.contains(text) {
-            return;
-        }
-        assert!(start.elapsed() < TIME_MAX, "{text}: {page}");
-        std::thread::park_timeout(Duration::from_millis(20));
-    }
+        page.contains(text).then_some(()).ok_or(page)
+    });
 }
 
 /// Returns the first line of the status of authentication at a point.
