@@ -182,16 +182,27 @@ mod tests {
         for first_page in [1_000, 3_000] {
             drop_cached_pages(file.as_file());
             io::copy(&mut file.reopen().expect("opened"), &mut io::sink()).expect("read");
-            let sizes = Vec::from_iter((first_page..first_page + 30).map(|page| {
-                let before = dirtied_bytes();
-                log.commit(page * PAGE_SIZE_BYTES, &[1; PAGE_SIZE_BYTES as usize]);
-                dirtied_bytes() - before
-            }));
-            let size_max = page_size() as u64 + EXCESS_BYTES_MAX;
-            assert!(
-                sizes.iter().filter(|&&size| size > size_max).count() <= 1,
-                "{sizes:?}"
-            );
+            let count_large = |log: &mut LogFile, pages: std::ops::Range<u64>| {
+                let is_large = |page: &u64| {
+                    let before = dirtied_bytes();
+                    log.commit(page * PAGE_SIZE_BYTES, &[1; PAGE_SIZE_BYTES as usize]);
+                    dirtied_bytes() - before > page_size() as u64 + EXCESS_BYTES_MAX
+                };
+                pages.filter(is_large).count()
+            };
+            // The control: without drops of the cache, each commit writes its whole folio.
+            log.cache_drop_count = CACHE_DROPS_MAX;
+            let has_large_folios = count_large(&mut log, first_page..first_page + 2) == 2;
+            log.cache_drop_count = 0;
+            let large_count = count_large(&mut log, first_page + 2..first_page + 32);
+            assert!(large_count <= 1, "{large_count} large commits");
+            if has_large_folios {
+                assert_ne!(log.cache_drop_count, 0);
+            } else {
+                // Unlike `eprintln!`, this shows in a run that passes.
+                let note = b"a file backup is not tested: this file system has no large folios\n";
+                io::Write::write_all(&mut io::stderr(), note).expect("written");
+            }
         }
     }
 }
