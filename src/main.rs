@@ -10,5 +10,6 @@ const _: () = assert!(
 );
 
 fn main() -> ExitCode {
+    kontiki_node::commit::set(env!("SOURCE_COMMIT"));
     kontiki_cli::run()
 }

@@ -40,7 +40,7 @@ const LEVELS: &[(&str, &[&[&str]])] = &[
     (
         "node",
         &[
-            &["limits"],
+            &["commit", "limits"],
             &["io"],
             &["budget", "datadir"],
             &["driver", "tls", "wire"],

@@ -39,4 +39,5 @@ pub mod datadir;
 
 pub mod io;
 
+pub mod commit;
 pub mod limits;

@@ -49,7 +49,7 @@ survey() {
     if [ -d $state/data ] && [ -n "$(ls $state/data)" ]; then echo data; fi
     if systemctl --quiet is-active kontiki; then echo running; fi
     if [ -e $previous ]; then echo previous; fi
-    /usr/bin/kontiki --version 2>/dev/null | sed -n 's/^kontiki /version /p'
+    /usr/bin/kontiki --version 2>/dev/null | sed -n 's/^kontiki /version /p; s/^Git SHA: /source-commit /p'
     if [ -e $staged/$label ]; then echo "staged $(cat $staged/$label)"; fi
     if [ -e $state/data/$label ]; then echo "restored $(cat $state/data/$label)"; fi
     print_identity $state/data

@@ -28,6 +28,15 @@ impl Report {
         self.values(fact).next()
     }
 
+    /// Returns the version of the installed program, with its commit if it names one.
+    pub(super) fn version(&self) -> String {
+        let version = self.value("version").unwrap_or("-");
+        match self.value("source-commit") {
+            Some(commit) => format!("{version}+{commit}"),
+            None => version.into(),
+        }
+    }
+
     /// Returns the digest of each file, by its path.
     pub(super) fn digests(&self) -> BTreeMap<&str, &str> {
         let files = self.values("file").filter_map(|line| line.split_once("  "));

@@ -230,7 +230,7 @@ impl State<'_> {
         vec![
             self.host.name.clone(),
             self.host.address.to_string(),
-            self.report.value("version").unwrap_or("-").into(),
+            self.report.version(),
             format!("{:.8}", self.report.value("package").unwrap_or("-")),
             role.into(),
             self.status

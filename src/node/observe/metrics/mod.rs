@@ -134,6 +134,9 @@ impl Metrics {
         ] {
             sheet.add_text(name, label, value);
         }
+        if let Some(commit) = crate::commit::known() {
+            sheet.add_text("kontiki_source_commit", "commit", commit);
+        }
         sheet.encode()
     }
 
