@@ -52,7 +52,7 @@ impl Program {
         let output = Command::new(&path).arg("--version").output().ok();
         let output = output.filter(|output| output.status.success());
         let said = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
-        let Some(version) = said.and_then(|said| said.lines().next().map(version_of)) else {
+        let Some(version) = said.and_then(|said| version_of(&said)) else {
             let path = path.display().to_string();
             return Err(ClusterError::NoProgram { kind, path, hint });
         };
@@ -70,10 +70,14 @@ impl fmt::Display for Program {
     }
 }
 
-/// Returns the number in `etcd Version: 3.5.30`.
-fn version_of(line: &str) -> String {
-    let words = line.split_whitespace();
-    words.last().unwrap_or_default().to_owned()
+/// Returns the number in the first line of `--version`, and the commit of a Kontiki.
+fn version_of(text: &str) -> Option<String> {
+    let number = text.lines().next()?.split_whitespace().last().unwrap_or("");
+    let commit = text.lines().find_map(|line| line.strip_prefix("Git SHA: "));
+    Some(match commit {
+        Some(commit) if text.starts_with("kontiki ") => format!("{number}+{commit}"),
+        _ => number.to_owned(),
+    })
 }
 
 /// Returns the newest etcd of `tools/fetch-etcd`.
@@ -105,6 +109,12 @@ mod tests {
         };
         check("/nowhere/etcd");
         check("/bin/false");
-        assert_eq!(version_of("etcd Version: 3.5.30"), "3.5.30");
+        for (text, version) in [
+            ("etcd Version: 3.5.30\nGit SHA: abc", "3.5.30"),
+            ("kontiki 0.1.0\netcd Version: 3.7.4", "0.1.0"),
+            ("kontiki 0.2.0\nGit SHA: abc", "0.2.0+abc"),
+        ] {
+            assert_eq!(version_of(text).as_deref(), Some(version));
+        }
     }
 }

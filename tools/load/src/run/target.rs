@@ -143,6 +143,9 @@ impl Survey {
         if let Some((program, version)) = metrics.as_ref().and_then(Metrics::program) {
             (self.target.program, self.target.version) = (program.to_owned(), version.to_owned());
         }
+        if let Some(commit) = metrics.as_ref().and_then(Metrics::commit) {
+            self.target.version = format!("{}+{commit}", self.target.version);
+        }
     }
 }
 

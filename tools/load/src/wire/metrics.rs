@@ -58,6 +58,13 @@ impl Metrics {
         kontiki.or_else(|| Some(("etcd", version("etcd_server_version")?)))
     }
 
+    pub(crate) fn commit(&self) -> Option<&str> {
+        self.series("kontiki_source_commit")
+            .next()?
+            .split('"')
+            .nth(1)
+    }
+
     /// Returns the labels and the value of each series.
     fn series(&self, name: &str) -> impl Iterator<Item = &str> {
         let named = self

@@ -12,12 +12,11 @@ fn secure_cluster_by_variables() {
     let (run, text) =
         cluster.measure("kube --keys 20 --total 300 --send-timeout --clean --html page.html");
     assert!(text.starts_with("Target: cluster "), "{text}");
+    let version = &run.target.version;
+    assert_eq!(version.split('+').next(), Some(env!("CARGO_PKG_VERSION")));
     contains(
         &text,
-        &format!(
-            "(kontiki {}, 3 members) at https://",
-            env!("CARGO_PKG_VERSION")
-        ),
+        &format!("(kontiki {version}, 3 members) at https://"),
     );
     contains(&text, "Deleted 20 keys");
     assert!(
