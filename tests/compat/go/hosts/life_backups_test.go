@@ -12,8 +12,8 @@ import (
 	"slices"
 	"strings"
 
+	"kontiki/tests/go/model"
 	"kontiki/tests/member"
-	"kontiki/tests/model"
 )
 
 // backup is a good backup: it has a state that the cluster has had.

@@ -14,8 +14,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
+	"kontiki/tests/go/model"
 	"kontiki/tests/member"
-	"kontiki/tests/model"
 )
 
 const (

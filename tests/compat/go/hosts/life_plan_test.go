@@ -8,7 +8,7 @@ import (
 	"math/rand/v2"
 	"slices"
 
-	"kontiki/tests/model"
+	"kontiki/tests/go/model"
 )
 
 const stepCount = 3

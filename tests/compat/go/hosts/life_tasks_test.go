@@ -8,8 +8,8 @@ import (
 	"slices"
 	"time"
 
+	"kontiki/tests/go/model"
 	"kontiki/tests/member"
-	"kontiki/tests/model"
 )
 
 const revisionBumpMin = 1_000_000_000

@@ -17,8 +17,8 @@ import (
 	"syscall"
 	"testing"
 
+	"kontiki/tests/go/model"
 	"kontiki/tests/member"
-	"kontiki/tests/model"
 )
 
 // resultsVariable names a directory through which runs share their seeds.

@@ -10,8 +10,8 @@ import (
 	"strings"
 	"time"
 
+	"kontiki/tests/go/model"
 	"kontiki/tests/member"
-	"kontiki/tests/model"
 )
 
 // fault is what goes wrong in a step.

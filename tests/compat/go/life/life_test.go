@@ -15,8 +15,8 @@ import (
 	"testing"
 	"time"
 
+	"kontiki/tests/go/model"
 	"kontiki/tests/member"
-	"kontiki/tests/model"
 )
 
 // defaultSeeds must be chosen again if drawPlan changes.

@@ -5,7 +5,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"kontiki/tests/model"
+	"kontiki/tests/go/model"
 )
 
 // perform sends operations to a member of the cluster, each until it has taken effect.

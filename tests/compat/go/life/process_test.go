@@ -11,8 +11,8 @@ import (
 	"syscall"
 	"time"
 
+	"kontiki/tests/go/model"
 	"kontiki/tests/member"
-	"kontiki/tests/model"
 )
 
 const (

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"kontiki/tests/model"
+	"kontiki/tests/go/model"
 )
 
 // archive is the model of the directory of `kontiki backup --follow`. It outlives the clusters that it follows.

@@ -9,7 +9,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"kontiki/tests/model"
+	"kontiki/tests/go/model"
 )
 
 const (

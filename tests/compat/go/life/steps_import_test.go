@@ -4,8 +4,8 @@ import (
 	"path/filepath"
 	"slices"
 
+	"kontiki/tests/go/model"
 	"kontiki/tests/member"
-	"kontiki/tests/model"
 )
 
 const (

@@ -5,8 +5,8 @@ import (
 	"os"
 	"slices"
 
+	"kontiki/tests/go/model"
 	"kontiki/tests/member"
-	"kontiki/tests/model"
 )
 
 // snapshot is a file or a directory that `kontiki restore` accepts.

@@ -11,7 +11,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"kontiki/tests/greedy"
+	"kontiki/tests/go/greedy"
 	"kontiki/tests/member"
 )
 
