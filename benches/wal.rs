@@ -215,7 +215,6 @@ fn run(cpu: usize, base: &Path, mode: WriteMode, scale: Scale) -> Figures {
     let base = base.to_owned();
     start(
         vec![(cpu, Default::default(), (sender, base))],
-        Duration::ZERO,
         move |_, (sender, base), ready| async move {
             ready.succeed();
             let figures = measure(&base, mode, scale).await;
