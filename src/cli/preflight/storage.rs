@@ -7,7 +7,7 @@ use super::machine::Machine;
 
 /// Room for two segments of the log, a spare, and a small state.
 const FREE_BYTES_MIN: u64 = 256 << 20;
-/// Room for the longest log and three checkpoints, at the default quota.
+/// Room for a log of 2 GiB and three checkpoints, at the default quota.
 const FREE_BYTES_ADVISED: u64 = 8 << 30;
 /// Layers of volumes, encryption and RAID that are followed down to the disks.
 const DEVICE_DEPTH_MAX: usize = 8;
