@@ -134,10 +134,9 @@ mod tests {
     fn exited_threads_count() {
         let before = CpuTime::of_process(std::process::id()).expect("this process");
         let work = std::thread::spawn(|| {
-            let start = std::time::Instant::now();
-            let mut sum = 0_u64;
-            while start.elapsed() < Duration::from_millis(400) {
-                sum = std::hint::black_box(sum.wrapping_add(1));
+            let used = || rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+            while used().tv_nsec < 100_000_000 {
+                std::hint::spin_loop();
             }
         });
         work.join().expect("no panic");

@@ -55,7 +55,7 @@ fn tables() -> String {
     text += &by_reason(&rejected);
     text += "\n## Appendix: settings without effect\n\n";
     text += &format!(
-        "These {} flags and feature gates of etcd are accepted, and logged once with the reason.\n\n",
+        "These {} flags and feature gates are accepted, and logged once with the reason.\n\n",
         accepted.len()
     );
     text + &by_reason(&accepted)
