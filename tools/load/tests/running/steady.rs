@@ -22,7 +22,7 @@ fn command(line: &str) -> Command {
 fn compare(command: &mut Command) -> (ResultFile, String) {
     let home = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let json = home.path().join("result.json");
-    command.args("--pairs 1 --keys 20 --warm-up 0s --duration 1s --verbose".split(' '));
+    command.args("--pairs 1 --keys 20 --warm-up 0s --verbose".split(' '));
     command.arg("--data-dir").arg(home.path());
     let text = exits(0, command.arg("--json").arg(&json));
     let file = ResultFile::read(&json).expect("a result");
@@ -43,7 +43,8 @@ fn compare(command: &mut Command) -> (ResultFile, String) {
 #[test]
 fn beside_etcd() {
     let (file, text) = compare(
-        command("--steady half,saturated --in-flight 2").arg(format!("--kontiki-flags={TIMEOUTS}")),
+        command("--steady half,saturated --in-flight 2 --duration 4s")
+            .args(["kontiki", "etcd"].map(|side| format!("--{side}-flags={TIMEOUTS}"))),
     );
     let [_, saturated, ours, theirs] = &file.runs[..] else {
         panic!("{text}");
@@ -61,12 +62,14 @@ fn beside_etcd() {
 #[test]
 fn beside_another_build() {
     let (file, text) = compare(
-        command("--steady saturated --in-flight 16 --value-size 65536 --checkpoints 2")
-            .arg(format!(
-                "--kontiki-flags={TIMEOUTS} --checkpoint-payload-bytes=1048576"
-            ))
-            .arg("--other-kontiki")
-            .arg(kontiki_program()),
+        command(
+            "--steady saturated --in-flight 16 --value-size 65536 --checkpoints 2 --duration 1s",
+        )
+        .arg(format!(
+            "--kontiki-flags={TIMEOUTS} --checkpoint-payload-bytes=1048576"
+        ))
+        .arg("--other-kontiki")
+        .arg(kontiki_program()),
     );
     for run in &file.runs {
         let steady = run.steady.as_ref().expect("a steady run");
