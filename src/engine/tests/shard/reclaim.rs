@@ -333,7 +333,7 @@ fn is_small(answer: &Answer) -> bool {
 #[test]
 fn physical_compaction_ends() {
     // A sweep would catch up between two compactions.
-    let mut load = Load::new(12_000, 1_000, 0);
+    let mut load = Load::new(12_500, 1_000, 0);
     let mut driver = busy(settings(), &mut load);
     while load.revisions < 42_000 {
         turn(&mut driver, &mut load);
