@@ -106,7 +106,7 @@ pub struct Tally {
     pub leases_ended: u64,
     /// Versions that compactions have freed.
     pub reclaimed: u64,
-    /// Those of them that were freed without a search for their key.
+    /// Part of `reclaimed` that sweeps have freed, without a search for each key.
     pub swept: u64,
     pub v2_expired: u64,
 }

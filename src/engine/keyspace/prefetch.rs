@@ -135,3 +135,27 @@ fn prefetched_older<'a>(found: &[(&Key, Versions<'a>)]) -> Batch<&'a Older> {
     }
     lists
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keyspace::revision::Revision;
+
+    /// Goal: keys that exist are found, and other keys of any length do no harm.
+    #[test]
+    fn guesses() {
+        let mut keyspace = Keyspace::new();
+        let absent = ["z", "", "pods/", "pods/99999", "a"].map(str::as_bytes);
+        keyspace.prefetch(absent.into_iter());
+        for main in 0..1_000 {
+            let record = Record::put(None, Revision { main, sub: 0 }, &vec![0; main as usize], 0);
+            keyspace
+                .keys
+                .push(format!("pods/{main:04}").as_bytes(), |_| record);
+        }
+        keyspace.prefetch_values(absent.into_iter());
+        let present = ["pods/0999", "pods/0000", "pods/0128", "pods/0127"].map(str::as_bytes);
+        let found = keyspace.prefetched(present.into_iter());
+        assert!(found.iter().map(|(key, _)| key.bytes()).eq(present));
+    }
+}

@@ -14,7 +14,7 @@ use super::{Keyspace, version_bytes};
 /// A sweep in progress.
 #[derive(Debug)]
 pub(super) struct Sweep {
-    /// Of the versions below this main revision, each key keeps only the last one, and only if that is a value.
+    /// Main revision below which each key keeps only its last version, unless that is a tombstone.
     pub(super) below: i64,
     /// Keys that may have such versions left.
     rest: Span,
