@@ -184,10 +184,6 @@ impl EventReader {
             }
             place += 1;
             if self.span.contains(key.bytes()) {
-                // A reader that skips changes would prefetch in vain.
-                if self.skips.is_none() {
-                    keyspace.prefetch_written(place - 1);
-                }
                 if !self.add(keyspace, key) {
                     return true;
                 }
