@@ -14,6 +14,11 @@ pub(crate) struct Span {
 }
 
 impl Span {
+    pub(super) const ALL: Span = Span {
+        start: Bound::Unbounded,
+        end: Bound::Unbounded,
+    };
+
     /// The keys that etcd means by `key` and `range_end`.
     pub(crate) fn new(key: Bytes, range_end: Bytes) -> Span {
         let end = match range_end.as_ref() {

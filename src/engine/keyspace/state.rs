@@ -126,14 +126,10 @@ impl StateWalk {
         let mark = keyspace.committed;
         let pin = keyspace.pins.pin(mark.floor);
         keyspace.leases.begin_walk(mark.index);
-        let everything = Span {
-            start: Bound::Unbounded,
-            end: Bound::Unbounded,
-        };
         StateWalk {
             mark,
             pin: Some(pin),
-            phase: Phase::Base(everything),
+            phase: Phase::Base(Span::ALL),
             v2: keyspace.v2.rows(),
         }
     }

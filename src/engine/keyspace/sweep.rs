@@ -3,7 +3,7 @@
 //! A walk through the history searches the index for each change, in cold memory. A sweep visits each key once, and frees
 //! the same versions. The walk then only drops the changes.
 
-use std::ops::{Bound, ControlFlow};
+use std::ops::ControlFlow;
 
 use super::prefetch::PREFETCH_KEYS_MAX;
 use super::record::{Key, Record};
@@ -22,8 +22,7 @@ pub(super) struct Sweep {
 
 impl Sweep {
     pub(super) fn new(below: i64) -> Sweep {
-        let (start, end) = (Bound::Unbounded, Bound::Unbounded);
-        let rest = Span { start, end };
+        let rest = Span::ALL;
         Sweep { below, rest }
     }
 

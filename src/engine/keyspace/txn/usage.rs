@@ -50,13 +50,9 @@ impl Usage {
     /// Checks the limits. A write may pass each key of the keyspace once, so that any range can be deleted, and so that
     /// a lock works without compactions.
     pub(super) fn check(&self, keyspace: &Keyspace, keys_max: usize) -> Result<(), WriteLimit> {
-        let everything = Span {
-            start: Bound::Unbounded,
-            end: Bound::Unbounded,
-        };
         if self.read > keys_max
             || self.passed > keys_max
-                && self.passed - keys_max > keyspace.keys.count(&everything).held
+                && self.passed - keys_max > keyspace.keys.count(&Span::ALL).held
         {
             return Err(WriteLimit::Keys);
         }
