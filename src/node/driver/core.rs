@@ -259,6 +259,10 @@ impl Turns {
         while !self.is_done() {
             self.next_turn().await;
         }
+        // The last responses to forwards must reach the kernel.
+        while self.group.peers.is_offloading() {
+            sleep(Duration::from_millis(1)).await;
+        }
         if self.has_left_cluster() {
             removed::end(&self.core.log_directory);
         }

@@ -44,6 +44,8 @@ pub trait Peers {
     fn flush(&mut self);
     /// Sends the queued messages for one peer.
     fn flush_to(&mut self, peer: MemberId);
+    /// Returns whether flushed messages still wait for a background thread. That thread never waits for a peer.
+    fn is_offloading(&self) -> bool;
     /// Returns the next peer whose connection for entries has stalled since it was last returned.
     fn take_stalled(&mut self) -> Option<MemberId>;
     /// Returns the next event; events of one peer come in order.

@@ -1,7 +1,7 @@
 //! Pools of background threads, for work that needs milliseconds of CPU: hashes of passwords, handshakes, JSON.
 //!
 //! Each kind of work has a pool of its own, so that a flood of one kind does not delay the others. The threads start with
-//! the first job, and yield the CPU to the cores.
+//! the first job, and by default yield the CPU to the cores.
 
 use std::sync::{Arc, OnceLock};
 
@@ -9,7 +9,7 @@ use crossbeam::channel::{Sender, bounded};
 use kontiki_engine::base::limits::{POOL_JOBS_MAX, POOL_THREADS_MAX};
 
 use super::background::{cpu_count, spawn_background};
-use super::mailbox::mailbox;
+use super::mailbox::{Receiver, mailbox};
 
 /// Beside a busy core, a thread with this niceness gets a quarter of the CPU.
 const NICENESS: i32 = 5;
@@ -20,6 +20,7 @@ type Job = Box<dyn FnOnce() + Send>;
 #[derive(Debug)]
 pub struct Pool {
     name: &'static str,
+    niceness: i32,
     jobs: OnceLock<Sender<Job>>,
 }
 
@@ -31,8 +32,13 @@ pub struct PoolBusy;
 impl Pool {
     #[must_use]
     pub const fn new(name: &'static str) -> Pool {
+        Pool::with_niceness(name, NICENESS)
+    }
+
+    pub(crate) const fn with_niceness(name: &'static str, niceness: i32) -> Pool {
         Pool {
             name,
+            niceness,
             jobs: OnceLock::new(),
         }
     }
@@ -60,6 +66,19 @@ impl Pool {
         receiver.receive().await.ok_or(PoolBusy)
     }
 
+    /// Starts `work` on one of the threads, or runs it here if too many jobs wait. Returns the mailbox of its result.
+    pub(crate) fn spawn<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Receiver<T> {
+        let (sender, receiver) = mailbox(1);
+        let jobs = self.jobs.get_or_init(|| self.start());
+        if let Err(rejected) = jobs.try_send(Box::new(move || drop(sender.send(work())))) {
+            rejected.into_inner()();
+        }
+        receiver
+    }
+
     /// Frees a large value on one of the threads, or here if too many jobs wait.
     pub fn free(&self, value: impl Send + 'static) {
         let jobs = self.jobs.get_or_init(|| self.start());
@@ -69,10 +88,10 @@ impl Pool {
     fn start(&self) -> Sender<Job> {
         let (sender, jobs) = bounded::<Job>(POOL_JOBS_MAX);
         for _ in 0..Pool::thread_count() {
-            let jobs = jobs.clone();
+            let (jobs, niceness) = (jobs.clone(), self.niceness);
             let started = spawn_background(self.name, move || {
                 // Linux applies it to this thread alone. Without it the pool works all the same.
-                let _set = rustix::process::nice(NICENESS);
+                let _set = rustix::process::nice(niceness);
                 jobs.into_iter().for_each(|job| job());
             });
             if let Err(error) = started {

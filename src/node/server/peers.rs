@@ -18,6 +18,9 @@ use crate::io::net::Listener;
 use crate::tls::Tls;
 use crate::transport::{Arrival, Transport, TransportConfig, TransportStats};
 
+/// With fewer cores, busy connections and other shards need the other CPUs, and a shard sends its batches itself.
+const OFFLOAD_CORES_PER_SHARD_MIN: usize = 4;
+
 /// A shard's part of the peer port. Only the root shard has listeners.
 pub(super) struct PeerPort {
     pub(super) listeners: Vec<Listener>,
@@ -32,6 +35,7 @@ pub(super) fn start(
     port: PeerPort,
     tls: Option<Arc<Tls>>,
     is_learner: Arc<AtomicBool>,
+    core_count: usize,
 ) -> Box<dyn Peers> {
     let mut config = TransportConfig::new(
         settings.identity.cluster,
@@ -40,6 +44,8 @@ pub(super) fn start(
         settings.shard,
     );
     config.tls = tls;
+    config.has_spare_cpus =
+        core_count >= OFFLOAD_CORES_PER_SHARD_MIN * settings.prefixes.shard_count();
     config.prefixes = settings.prefixes.clone();
     let first_members = first_members.iter();
     config.first_members = first_members
@@ -141,6 +147,10 @@ impl Peers for Connections {
             }
         }
         self.transport.flush();
+    }
+
+    fn is_offloading(&self) -> bool {
+        self.transport.is_offloading()
     }
 
     fn take_stalled(&mut self) -> Option<MemberId> {

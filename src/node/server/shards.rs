@@ -258,6 +258,7 @@ async fn recover_shard(
         port,
         shared.peer_tls.clone(),
         is_learner,
+        shared.mail.len(),
     );
 
     // Damage that was found is stored by now.

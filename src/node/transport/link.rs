@@ -1,10 +1,12 @@
 //! Connection with an identified peer: frames out, frames in.
 //!
 //! Owns the socket and the bytes in flight. The shard's turn sends directly; when the kernel has no room, a task sends
-//! the rest later. Everything received is checked. Invalid bytes close the connection, because nothing after them can
-//! be trusted.
+//! the rest later. If the member has spare CPUs, a background thread encrypts and sends each large batch.
+//!
+//! Everything received is checked. Invalid bytes close the connection, because nothing after them can be trusted.
 
 use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
 use std::io;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
@@ -24,12 +26,14 @@ use super::hello::{Hello, Own, Path};
 use super::inbox::{Credit, Inbox};
 use super::liveness::Liveness;
 use super::outgoing::{Unsent, Waiting, is_renewal};
-use super::peer_socket::{Receiver, Sender};
+use super::peer_socket::{Offload, Receiver, Sender};
 use super::wire::{self, WireError};
 use super::{TransportConfig, TransportEvent};
 use crate::io::clock::Clock;
 use crate::io::executor::{Queue, spawn_local, timeout, yield_if_needed};
 
+/// Smallest batch that a background thread sends. For a smaller one, two wakes cost the core more than the send.
+const OFFLOAD_BYTES_MIN: usize = 128 << 10;
 /// Most received bytes that are copied out of the buffer, so that the buffer is used again.
 const COPIED_OUT_BYTES_MAX: usize = PEER_RECEIVE_BUFFER_BYTES / 8;
 
@@ -158,7 +162,12 @@ pub(super) struct Link {
     shares: LinkShares,
     sender: Sender,
     unsent: RefCell<Unsent>,
-    /// Whether the writing task waits for the kernel.
+    may_offload: bool,
+    /// Send that the writing task has to wait for.
+    offload: Cell<Option<Offload>>,
+    /// Set until that task has its result.
+    is_offloading: Cell<bool>,
+    /// Whether the writing task has bytes to send.
     blocked: Cell<bool>,
     writer: RefCell<Option<Waker>>,
     closed: Cell<bool>,
@@ -194,6 +203,9 @@ impl Link {
         }
         Rc::new(Link {
             unsent: RefCell::new(Unsent::new(terms.version, terms.shard)),
+            may_offload: config.has_spare_cpus && terms.path == Path::Ordered,
+            offload: Cell::new(None),
+            is_offloading: Cell::new(false),
             terms,
             in_use: Cell::new(false),
             known: Cell::new(false),
@@ -274,20 +286,37 @@ impl Link {
             if unsent.size_bytes() == 0 {
                 return Ok(true);
             }
-            if handed_bytes >= PEER_FLUSH_BYTES_MAX {
+            if self.try_offload(&mut unsent) || handed_bytes >= PEER_FLUSH_BYTES_MAX {
                 return Ok(false);
             }
             let sent = self.sender.try_send(&unsent.slices())?;
             let Some(count) = sent else {
                 return Ok(false);
             };
-            self.note_sent(&mut unsent, count);
+            unsent.sent(count);
+            self.note_sent(count);
             handed_bytes += count;
         }
     }
 
-    fn note_sent(&self, unsent: &mut Unsent, count: usize) {
-        unsent.sent(count);
+    /// Returns whether a background thread has taken these bytes.
+    fn try_offload(&self, unsent: &mut Unsent) -> bool {
+        if !self.may_offload || unsent.size_bytes() < OFFLOAD_BYTES_MIN {
+            return false;
+        }
+        let empty = Unsent::new(self.terms.version, self.terms.shard);
+        let offload = self.sender.offload(|| std::mem::replace(unsent, empty));
+        self.is_offloading.set(offload.is_some());
+        self.offload.set(offload);
+        self.is_offloading.get()
+    }
+
+    /// Returns whether messages wait for a background thread, and not for the peer.
+    pub(super) fn is_offloading(&self) -> bool {
+        self.is_offloading.get() && !self.closed.get()
+    }
+
+    fn note_sent(&self, count: usize) {
         self.liveness.has_sent.set(true);
         self.shares.sent_bytes.inc_by(count as u64);
     }
@@ -315,8 +344,8 @@ impl Link {
     /// Sends the rest when the kernel has room again, until the connection ends.
     async fn write(self: Rc<Link>) {
         loop {
-            let sent = std::future::poll_fn(|cx| self.poll_write(cx)).await;
-            if let Err(error) = sent {
+            poll_fn(|cx| self.poll_blocked(cx)).await;
+            if let Err(error) = self.write_some().await {
                 tracing::debug!(peer = %self.terms.peer, %error, "cannot send");
                 self.close();
                 return;
@@ -327,14 +356,31 @@ impl Link {
         }
     }
 
-    fn poll_write(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_blocked(&self, cx: &mut Context<'_>) -> Poll<()> {
         if !self.blocked.get() {
             *self.writer.borrow_mut() = Some(cx.waker().clone());
             return Poll::Pending;
         }
-        let mut unsent = self.unsent.borrow_mut();
-        let sent = self.sender.poll_send(cx, unsent.first());
-        sent.map_ok(|count| self.note_sent(&mut unsent, count))
+        Poll::Ready(())
+    }
+
+    /// Sends at least one byte.
+    async fn write_some(&self) -> io::Result<()> {
+        if let Some(offload) = self.offload.take() {
+            let (count, rest) = self.sender.finish_offload(offload).await?;
+            self.is_offloading.set(false);
+            self.unsent.replace(rest);
+            if count > 0 {
+                self.note_sent(count);
+            }
+            if self.unsent.borrow().size_bytes() == 0 {
+                return Ok(());
+            }
+        }
+        let count = poll_fn(|cx| self.sender.poll_send(cx, self.unsent.borrow().first())).await?;
+        self.unsent.borrow_mut().sent(count);
+        self.note_sent(count);
+        Ok(())
     }
 
     /// Sends pings, reports a stall to the dialer, and closes the connection when it is dead.

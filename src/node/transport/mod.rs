@@ -88,6 +88,8 @@ pub struct TransportConfig {
     pub reconnect_max: Duration,
     /// Bytes that one connection may receive before the shard has taken them.
     pub received_bytes_max: usize,
+    /// Whether background threads encrypt and send large batches of entries and forwards.
+    pub has_spare_cpus: bool,
 }
 
 impl TransportConfig {
@@ -117,6 +119,7 @@ impl TransportConfig {
             reconnect_min: PEER_RECONNECT_MIN,
             reconnect_max: PEER_RECONNECT_MAX,
             received_bytes_max: PEER_RECEIVED_BYTES_MAX,
+            has_spare_cpus: false,
         }
     }
 }
@@ -255,6 +258,12 @@ impl Transport {
     /// Does the same for one peer.
     pub fn flush_to(&mut self, peer: MemberId) {
         self.shared.table.borrow_mut().flush(Some(peer));
+    }
+
+    /// Returns whether flushed messages still wait for a background thread. They are lost if the transport ends now.
+    #[must_use]
+    pub fn is_offloading(&self) -> bool {
+        self.shared.table.borrow().is_offloading()
     }
 
     /// Returns the next peer whose ordered path has stalled since it was last returned.

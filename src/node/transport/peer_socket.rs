@@ -8,22 +8,27 @@ use std::future::poll_fn;
 use std::io::{self, IoSlice, Write};
 use std::net::SocketAddr;
 use std::rc::Rc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use futures_rustls::TlsStream;
 use kontiki_engine::base::url::Url;
 use socket2::{Socket, TcpKeepalive};
 
+use super::outgoing::Unsent;
 use super::peer_tls::{Gathering, Records};
 use crate::io::net::{Accepted, TcpStream};
-use crate::io::retransmission;
+use crate::io::pool::Pool;
+use crate::io::{mailbox, retransmission};
 use crate::tls::Tls;
 
 /// Least room for one read.
 const READ_BYTES_MIN: usize = 4 << 10;
 /// Keepalive probes without a response after which the kernel closes the connection.
 const KEEPALIVE_PROBES: u32 = 3;
+
+/// Commits wait for these threads, so they have the priority of the cores.
+static SENDS: Pool = Pool::with_niceness("peer-send", 0);
 
 /// Both halves of a connection to a peer. Belongs to one core.
 #[derive(Debug)]
@@ -38,7 +43,21 @@ pub struct PeerSocket {
 #[derive(Debug)]
 pub struct MovingSocket {
     stream: TcpStream,
-    tls: Option<Box<RefCell<Records>>>,
+    tls: Option<RefCell<TlsState>>,
+}
+
+#[derive(Debug)]
+struct TlsState {
+    /// `None` while a background thread sends.
+    records: Option<Box<Records>>,
+    /// Reader to wake when that send finishes.
+    reader: Option<Waker>,
+}
+
+/// Send in progress on a background thread.
+pub(super) struct Offload {
+    size_bytes: usize,
+    result: mailbox::Receiver<(Option<Box<Records>>, io::Result<Unsent>)>,
 }
 
 impl MovingSocket {
@@ -54,7 +73,10 @@ impl MovingSocket {
 
     fn send(&self, socket: &Socket, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
         match &self.tls {
-            Some(tls) => tls.borrow_mut().send(socket, pieces),
+            Some(tls) => match &mut tls.borrow_mut().records {
+                Some(records) => records.send(socket, pieces),
+                None => Err(io::ErrorKind::BrokenPipe.into()),
+            },
             None => Gathering(socket).write_vectored(pieces),
         }
     }
@@ -136,7 +158,10 @@ impl PeerSocket {
 
     fn encrypted(stream: TlsStream<TcpStream>) -> PeerSocket {
         let (stream, records) = Records::split(stream);
-        let tls = Some(Box::new(RefCell::new(records)));
+        let tls = Some(RefCell::new(TlsState {
+            records: Some(Box::new(records)),
+            reader: None,
+        }));
         MovingSocket { stream, tls }.settle()
     }
 }
@@ -182,6 +207,56 @@ impl Sender {
     pub fn poll_send(&self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let send = |socket: &Socket| self.0.send(socket, &[IoSlice::new(bytes)]);
         self.0.stream.poll_send(cx, send)
+    }
+
+    /// Has a background thread send the bytes that `take` returns, as far as the kernel has room. Until
+    /// [`Self::finish_offload`], nothing else may be sent, and a TLS connection receives nothing. Returns `None` if no
+    /// file descriptor is free.
+    pub(super) fn offload(&self, take: impl FnOnce() -> Unsent) -> Option<Offload> {
+        let MovingSocket { stream, tls } = &*self.0;
+        let socket = stream.socket().try_clone().ok()?;
+        let lend =
+            |tls: &RefCell<TlsState>| tls.borrow_mut().records.take().expect("one send at a time");
+        let (mut records, mut unsent) = (tls.as_ref().map(lend), take());
+        Some(Offload {
+            size_bytes: unsent.size_bytes(),
+            result: SENDS.spawn(move || {
+                while unsent.size_bytes() > 0 {
+                    let sent = match &mut records {
+                        Some(records) => records.send(&socket, &unsent.slices()),
+                        None => Gathering(&socket).write_vectored(&unsent.slices()),
+                    };
+                    match sent {
+                        Ok(count) => unsent.sent(count),
+                        Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                        Err(error) => return (records, Err(error)),
+                    }
+                }
+                (records, Ok(unsent))
+            }),
+        })
+    }
+
+    /// Waits for the background thread. Returns the number of bytes that it has sent, and the rest.
+    pub(super) async fn finish_offload(&self, mut offload: Offload) -> io::Result<(usize, Unsent)> {
+        let (records, rest) = offload
+            .result
+            .receive()
+            .await
+            .expect("the pool runs each job");
+        if let Some(tls) = &self.0.tls
+            && let Some(reader) = tls
+                .replace(TlsState {
+                    records,
+                    reader: None,
+                })
+                .reader
+        {
+            reader.wake();
+            // The reader comes before the next send, which would take the records away again.
+            futures_lite::future::yield_now().await;
+        }
+        rest.map(|rest| (offload.size_bytes - rest.size_bytes(), rest))
     }
 
     /// Turns the kernel's timeouts for a silent peer off. They would also end a connection that flow control holds back.
@@ -232,7 +307,14 @@ impl Receiver {
         }
         let MovingSocket { stream, tls } = &*self.0;
         poll_fn(|cx| match tls {
-            Some(tls) => tls.borrow_mut().poll_receive(cx, stream, buffer),
+            Some(tls) => {
+                let TlsState { records, reader } = &mut *tls.borrow_mut();
+                let Some(records) = records else {
+                    *reader = Some(cx.waker().clone());
+                    return Poll::Pending;
+                };
+                records.poll_receive(cx, stream, buffer)
+            }
             None => stream.poll_receive(cx, buffer),
         })
         .await

@@ -1,4 +1,4 @@
-//! Records of a TLS connection between members, encrypted and decrypted on the core that owns the connection.
+//! Records of a TLS connection between members.
 
 use std::io::{self, BufRead, IoSlice, Write};
 use std::task::{Context, Poll, ready};

@@ -382,6 +382,11 @@ impl Table {
         }
     }
 
+    pub(super) fn is_offloading(&self) -> bool {
+        let lanes = self.peers.values().flat_map(|peer| &peer.lanes);
+        lanes.flat_map(Lane::links).any(|link| link.is_offloading())
+    }
+
     /// Returns whether a connection to `member` is wanted for `path`. If not, wakes `waker` when it is.
     pub(super) fn is_wanted(&mut self, member: MemberId, path: Path, waker: &Waker) -> bool {
         let Some(peer) = self.peers.get_mut(&member) else {

@@ -126,6 +126,83 @@ fn long_round_trip() {
     });
 }
 
+/// Goal: background threads send large batches whole and in order, while others arrive. With TLS and without.
+#[test]
+fn offloads_in_both_directions() {
+    for scheme in ["https", "http"] {
+        on_new_thread(move || async move {
+            let home = tempfile::tempdir().expect("a directory");
+            let tls = (scheme == "https").then(|| tls(home.path()));
+            let (mut a, mut b, _proxy) = start(Mode::Drop, |config| {
+                config.tls = tls.clone();
+                config.has_spare_cpus = true;
+                config.handshake_slow = NEVER;
+                config.ping_interval = NEVER / 10;
+                config.silence_max = NEVER;
+            });
+            let url = format!("{scheme}://{}", b.address);
+            a.transport.set_peers(&[(B, vec![url])]);
+            a.reach(&mut b).await;
+            b.reach(&mut a).await;
+            // The first burst may still take the prompt path.
+            for size_bytes in [1, 250_000, 250_000, 250_000] {
+                for number in 1..=24 {
+                    let message = append(number, &[100, size_bytes, 1]);
+                    a.say(B, message.clone());
+                    b.say(A, message);
+                }
+                for number in 1..=24 {
+                    assert_eq!(next_append(&mut a).await, number);
+                    assert_eq!(next_append(&mut b).await, number);
+                }
+            }
+            // A small message that waits behind a batch needs no further flush.
+            a.say(B, append(1, &[140_000]));
+            a.say(B, append(2, &[1]));
+            assert!(a.transport.is_offloading());
+            until(|| !a.transport.is_offloading()).await;
+            assert_eq!(
+                [next_append(&mut b).await, next_append(&mut b).await],
+                [1, 2]
+            );
+        });
+    }
+}
+
+/// Goal: a background thread does not wait for a peer that reads nothing, and the rest follows when the peer reads again.
+#[test]
+fn offload_to_a_stuck_peer() {
+    on_new_thread(|| async {
+        let (mut a, mut b, proxy) = connected(|config| {
+            config.level = WITHOUT_PINGS;
+            config.has_spare_cpus = true;
+        })
+        .await;
+        let ordered = proxy.greeted(ORDERED).await;
+        ordered.set(Mode::Hold);
+        // More than the kernel's buffers hold.
+        for number in 1..=12 {
+            a.say(B, append(number, &[1 << 20]));
+        }
+        assert!(a.transport.is_offloading());
+        until(|| !a.transport.is_offloading()).await;
+        ordered.set(Mode::Pass);
+        for number in 1..=12 {
+            assert_eq!(next_append(&mut b).await, number);
+        }
+    });
+}
+
+/// Returns the number of the next append. Skips late heartbeats of [`Node::reach`].
+async fn next_append(node: &mut Node) -> u64 {
+    loop {
+        let (_, message) = node.message().await;
+        if matches!(&message, PeerMessage::Raft { records, .. } if !records.is_empty()) {
+            return number_of(&message);
+        }
+    }
+}
+
 /// Goal: a handshake without a response does not keep the next one waiting for its timeout.
 #[test]
 fn lost_handshake() {
