@@ -147,3 +147,22 @@ fn one_screen_unless_verbose() {
         assert_eq!(printed(&["--verbose"]), kept);
     }
 }
+
+/// Goal: an installed program finds its servers in `PATH`, and does not take a link to Kontiki for etcd.
+#[test]
+fn servers_in_path() {
+    let home = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    // A child writes the files: a program cannot start while a fork of this process holds it open for writing.
+    let script = r#"
+        mkdir bin servers && cp "$0" bin && cd servers &&
+        printf '#!/bin/sh\necho etcd Version: 3.7.4; echo kontiki 0.2.0' | tee etcd >kontiki && chmod +x * &&
+        PATH="$PWD" ../bin/kontiki-load compare"#;
+    let output = Command::new("sh")
+        .args(["-c", script, env!("CARGO_BIN_EXE_kontiki-load")])
+        .current_dir(home.path())
+        .env_remove("ETCD_BIN")
+        .output()
+        .expect("sh runs");
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(error.contains("a link to kontiki"), "{output:?}");
+}

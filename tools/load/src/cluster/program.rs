@@ -40,11 +40,12 @@ impl Program {
     pub fn find(kind: Kind, given: Option<&Path>) -> Result<Program, ClusterError> {
         let (usual, hint) = match kind {
             Kind::Kontiki => (
-                beside_this_executable("kontiki"),
+                built_or_installed(kind, &["kontiki"]),
                 "build it with `cargo build --release`, or name it with --kontiki",
             ),
             Kind::Etcd => (
-                std::env::var_os(ETCD_VARIABLE).map_or_else(fetched_etcd, PathBuf::from),
+                std::env::var_os(ETCD_VARIABLE)
+                    .map_or_else(|| built_or_installed(kind, &ETCD_FETCHED), PathBuf::from),
                 "run tools/fetch-etcd, set ETCD_BIN, or name it with --etcd",
             ),
         };
@@ -52,6 +53,18 @@ impl Program {
         let output = Command::new(&path).arg("--version").output().ok();
         let output = output.filter(|output| output.status.success());
         let said = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
+        // The release archive installs Kontiki under the name etcd too.
+        if path == Path::new("etcd")
+            && said
+                .as_ref()
+                .is_some_and(|said| said.contains("\nkontiki "))
+        {
+            let (path, hint) = (
+                "etcd".to_owned(),
+                "that is a link to kontiki; name a real etcd with --etcd",
+            );
+            return Err(ClusterError::NoProgram { kind, path, hint });
+        }
         let Some(version) = said.and_then(|said| version_of(&said)) else {
             let path = path.display().to_string();
             return Err(ClusterError::NoProgram { kind, path, hint });
@@ -80,10 +93,12 @@ fn version_of(text: &str) -> Option<String> {
     })
 }
 
-/// Returns the newest etcd of `tools/fetch-etcd`.
-fn fetched_etcd() -> PathBuf {
-    let [newest, debian] = ETCD_FETCHED.map(beside_this_executable);
-    if newest.exists() { newest } else { debian }
+/// Returns the first of these paths beside this executable that exists, or else the name to search in `PATH`.
+fn built_or_installed(kind: Kind, paths: &[&str]) -> PathBuf {
+    let mut paths = paths.iter().copied().map(beside_this_executable);
+    paths
+        .find(|path| path.exists())
+        .unwrap_or_else(|| kind.to_string().into())
 }
 
 /// Returns a path relative to the directory of this executable.

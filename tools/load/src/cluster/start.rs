@@ -73,10 +73,10 @@ impl Timing {
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Servers")]
 pub struct Servers {
-    /// Path of kontiki [default: beside this program].
+    /// Path of kontiki [default: beside this program, or in PATH].
     #[arg(long, value_name = "PATH")]
     kontiki: Option<PathBuf>,
-    /// Path of etcd [default: $ETCD_BIN, or the newest of tools/fetch-etcd].
+    /// Path of etcd [default: $ETCD_BIN, the newest of tools/fetch-etcd, or in PATH].
     #[arg(long, value_name = "PATH")]
     etcd: Option<PathBuf>,
     /// Directory for the servers' data, on a disk [default: beside this program; if it is installed, in the current
