@@ -22,6 +22,7 @@ func TestDebianPackage(t *testing.T) {
 	}
 	member.Must(0, os.MkdirAll(root+"/var/lib/dpkg/updates", 0o755))
 	dpkg("--install", strings.TrimSpace(string(made)))
+	prints(t, "Jason Evans", "grep", "Copyright", root+"/usr/share/doc/kontiki/THIRD-PARTY-NOTICES")
 	prints(t, "kontiki:x:", "cat", root+"/etc/passwd")
 	prints(t, "--listen-client-urls\n", "bash", "-c", `. "$0"; COMP_WORDS=(kontiki --listen-client-u) COMP_CWORD=1; _kontiki kontiki --listen-client-u kontiki; echo "${COMPREPLY[@]}"`, root+"/usr/share/bash-completion/completions/kontiki")
 
