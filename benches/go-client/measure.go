@@ -37,6 +37,7 @@ const leader, follower = "leader", "follower"
 // cost is the result of one measurement. CPU times are per operation.
 type cost struct {
 	cpuUs, perSecond, p50Ms, p99Ms, maxMs, generatorUs, residentMiB float64
+	samples                                                         int
 }
 
 // measure runs a load for the warm-up, runs it again for the measurement, and reports its cost.
@@ -77,6 +78,7 @@ func (c *cluster) measure(load load) {
 	}
 	operations := float64(len(latencies) * cmp.Or(load.events, 1))
 	c.report(load.name, cost{
+		samples:     len(latencies),
 		cpuUs:       servers.Seconds() * 1e6 / operations,
 		perSecond:   operations / elapsed.Seconds(),
 		p50Ms:       percentileMs(50),

@@ -9,6 +9,9 @@ import (
 	"slices"
 )
 
+// p99SamplesMin is the fewest calls of a round for which a p99 is compared.
+const p99SamplesMin = 5_000
+
 // columns lists the figures of a cost, for the tables and the CSV file.
 var columns = []struct {
 	title, csvName string
@@ -24,6 +27,7 @@ var columns = []struct {
 	{"max ms", "max_ms", 1, false, func(c cost) float64 { return c.maxMs }},
 	{"client us/op", "generator_us_per_operation", 1, false, func(c cost) float64 { return c.generatorUs }},
 	{"RSS MiB", "largest_rss_mib", 0, false, func(c cost) float64 { return c.residentMiB }},
+	{"samples", "samples", 0, false, func(c cost) float64 { return float64(c.samples) }},
 }
 
 // results collects the measurements. Each is written to the CSV file at once, so a failed run keeps its earlier rows.
@@ -90,9 +94,10 @@ func (r *results) print(sides []side) {
 			}
 		}
 	}
+	fmt.Printf("\nRounds: %d of %v. ~ marks a ratio within the noise: one round, or rounds that disagree on its direction.\n", *pairs, *duration)
 }
 
-// printRatios writes the median and the spread of the rounds' ratios. benches/chart.py parses the first two columns.
+// printRatios writes the median and the spread of the rounds' ratios.
 func (r *results) printRatios(side, base string) {
 	fmt.Printf("\n%-20s", side+"/"+base)
 	for _, column := range columns {
@@ -102,12 +107,20 @@ func (r *results) printRatios(side, base string) {
 	}
 	for _, shape := range r.shapes {
 		fmt.Printf("\n%-20s", shape)
+		rounds := slices.Concat(r.costs[shape][side], r.costs[shape][base])
+		isShort := slices.ContainsFunc(rounds, func(c cost) bool { return c.samples < p99SamplesMin })
 		for _, column := range columns {
 			if column.compared {
 				median, lowest, highest := summarize(func(round int) float64 {
 					return column.of(r.costs[shape][side][round]) / column.of(r.costs[shape][base][round])
 				})
-				fmt.Printf(" %24s", fmt.Sprintf("%.3f (%.3f to %.3f)", median, lowest, highest))
+				cell := fmt.Sprintf("%.3f (%.3f to %.3f)", median, lowest, highest)
+				if column.csvName == "p99_ms" && isShort {
+					cell = fmt.Sprintf("under %d samples", p99SamplesMin)
+				} else if *pairs == 1 || lowest <= 1 && highest >= 1 {
+					cell = "~" + cell
+				}
+				fmt.Printf(" %24s", cell)
 			}
 		}
 	}
