@@ -152,8 +152,8 @@ fn offloads_in_both_directions() {
                     b.say(A, message);
                 }
                 for number in 1..=24 {
-                    assert_eq!(next_append(&mut a).await, number);
-                    assert_eq!(next_append(&mut b).await, number);
+                    assert_eq!(number_of(&a.message().await.1), number);
+                    assert_eq!(number_of(&b.message().await.1), number);
                 }
             }
             // A small message that waits behind a batch needs no further flush.
@@ -162,7 +162,10 @@ fn offloads_in_both_directions() {
             assert!(a.transport.is_offloading());
             until(|| !a.transport.is_offloading()).await;
             assert_eq!(
-                [next_append(&mut b).await, next_append(&mut b).await],
+                [
+                    number_of(&b.message().await.1),
+                    number_of(&b.message().await.1)
+                ],
                 [1, 2]
             );
         });
@@ -188,19 +191,9 @@ fn offload_to_a_stuck_peer() {
         until(|| !a.transport.is_offloading()).await;
         ordered.set(Mode::Pass);
         for number in 1..=12 {
-            assert_eq!(next_append(&mut b).await, number);
+            assert_eq!(number_of(&b.message().await.1), number);
         }
     });
-}
-
-/// Returns the number of the next append. Skips late heartbeats of [`Node::reach`].
-async fn next_append(node: &mut Node) -> u64 {
-    loop {
-        let (_, message) = node.message().await;
-        if matches!(&message, PeerMessage::Raft { records, .. } if !records.is_empty()) {
-            return number_of(&message);
-        }
-    }
 }
 
 /// Goal: a handshake without a response does not keep the next one waiting for its timeout.

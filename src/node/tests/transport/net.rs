@@ -2,7 +2,7 @@
 
 use std::future::Future;
 use std::net::SocketAddr;
-use std::task::Poll;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use kontiki_engine::base::checksum::crc32c;
@@ -23,6 +23,7 @@ pub(crate) const C: MemberId = MemberId(3);
 
 /// What no count reaches.
 const LAST: u64 = 1 << 40;
+const PROBE: u64 = LAST + 1;
 
 /// Runs a test on an executor of its own.
 pub(crate) fn on_new_thread<F: Future<Output = ()>>(test: impl FnOnce() -> F + Send + 'static) {
@@ -75,16 +76,26 @@ impl Node {
         self.transport.flush();
     }
 
+    /// Skips the probes of [`Node::reach`]. After a change of connections, later messages may overtake them.
+    fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<TransportEvent> {
+        loop {
+            match self.transport.poll_event(cx) {
+                Poll::Ready(TransportEvent::Received { message, .. }) if is_probe(&message) => {}
+                other => return other,
+            }
+        }
+    }
+
     /// The next event.
     pub(crate) async fn event(&mut self) -> TransportEvent {
-        let next = std::future::poll_fn(|cx| self.transport.poll_event(cx));
+        let next = std::future::poll_fn(|cx| self.poll_event(cx));
         timeout(PATIENCE, next).await.expect("something happens")
     }
 
     /// The next event if there is one already.
     pub(crate) async fn event_now(&mut self) -> Option<TransportEvent> {
         std::future::poll_fn(|cx| {
-            Poll::Ready(match self.transport.poll_event(cx) {
+            Poll::Ready(match self.poll_event(cx) {
                 Poll::Ready(event) => Some(event),
                 Poll::Pending => None,
             })
@@ -102,13 +113,13 @@ impl Node {
         }
     }
 
-    /// Says numbers to a member until one of them is heard there, then takes all of them out.
+    /// Sends probes to a member until one arrives. Discards that member's earlier messages.
     pub(crate) async fn reach(&mut self, other: &mut Node) {
         let deadline = std::time::Duration::from_millis(1);
         let mut number = 0;
         loop {
             number += 1;
-            self.say(other.id, crate::messages::heartbeat(number));
+            self.say(other.id, crate::messages::heartbeat(PROBE));
             let heard = timeout(
                 deadline,
                 std::future::poll_fn(|cx| other.transport.poll_event(cx)),
@@ -134,6 +145,11 @@ impl Node {
             }
         }
     }
+}
+
+fn is_probe(message: &PeerMessage) -> bool {
+    matches!(message, PeerMessage::Raft { message, .. } if matches!(message.body, Body::Heartbeat(_)))
+        && number_of(message) == PROBE
 }
 
 /// Everyone knows everyone.
