@@ -416,6 +416,9 @@ impl Raft {
     /// then the highest priority, then the highest id. A member that has not won a timeout after the first request of a
     /// lower rank may be unable to reach a majority, so it gives way to any candidate with a complete log. The time
     /// before that request does not count: after a gap of all links, every member would give way at once.
+    ///
+    /// Against a shorter log it then insists only until it has that candidate's pre-vote. Further requests would end each
+    /// round of a candidate that may have a majority.
     fn goes_before(&mut self, candidate: MemberId, request: &VoteRequest) -> bool {
         if (request.last, self.priority(candidate), candidate)
             > (self.terms.last(), self.priority(self.id), self.id)
@@ -425,7 +428,7 @@ impl Raft {
         let leaderless = &mut self.election.leaderless;
         let since = *leaderless.insisting_since.get_or_insert(self.now);
         self.now.since(since) < self.silence_max()
-            || !self.is_up_to_date(request)
+            || !self.is_up_to_date(request) && !self.election.granted.contains(&candidate)
             || self.planted.has(Defect::RankRefusedForEver)
     }
 

@@ -51,6 +51,46 @@ fn quorum_and_tolerated_faults() {
     }
 }
 
+/// Goal: a voter with a longer log and no majority does not keep the only possible winner from its election.
+#[test]
+fn longer_log_without_a_majority() {
+    for seed in 0..20 {
+        let mut cluster = Cluster::of_voters(5, seed);
+        assert!(writes(&mut cluster, 1));
+        let old = cluster.leader().expect("it has written");
+        let hub = MemberId(old.0 % 5 + 1);
+        cluster.split(&[&[1], &[2], &[3], &[4], &[5]]);
+        cluster.propose(old, Payload::Data(2));
+        cluster.run(LONG);
+        cluster.cuts.retain(|&(from, to)| from != hub && to != hub);
+        assert!(writes(&mut cluster, 3), "seed {seed}");
+    }
+}
+
+/// Goal: a voter that restores the majority does not wait for the next round of a survivor with a longer log.
+#[test]
+fn returning_voter_with_a_shorter_log() {
+    for seed in 0..20 {
+        let mut cluster = Cluster::of_voters(5, seed);
+        assert!(writes(&mut cluster, 1));
+        let old = cluster.leader().expect("it has written");
+        cluster.split(&[&[1], &[2], &[3], &[4], &[5]]);
+        cluster.propose(old, Payload::Data(2));
+        cluster.run(LONG);
+        let down = [0, 1, 2].map(|offset| MemberId((old.0 + offset) % 5 + 1));
+        for id in down {
+            cluster.crash(id, false);
+        }
+        cluster.cuts.clear();
+        cluster.run(LONG);
+        // A request of the other survivor would postpone the campaign of the returning voter.
+        cluster.split(&[&[down[0].0], &[down[2].0 % 5 + 1]]);
+        cluster.restart(down[0]);
+        cluster.run(Duration::from_millis(400));
+        assert_eq!(cluster.leader(), Some(old), "seed {seed}");
+    }
+}
+
 /// Goal: six members split three and three: neither side writes, and both do again afterwards.
 #[test]
 fn six_split_in_halves() {
