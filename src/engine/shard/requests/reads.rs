@@ -167,7 +167,7 @@ impl Shard {
     /// Runs reads for what is left of the turn: new ones first, because most are short, with at most half
     /// of it; then those under way, one after the other.
     pub(in crate::shard) fn run_reads(&mut self, steps: &mut Steps) {
-        if self.has_due_v2_waiters() {
+        if self.has_due_v2_waiters() && self.has_keys() {
             let mut half = steps.half();
             self.wake_v2_waiters(&mut half);
             steps.put_back(half);

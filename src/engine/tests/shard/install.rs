@@ -8,9 +8,11 @@ use kontiki_engine::base::limits::CHECKPOINT_RETRY_SECONDS;
 use kontiki_engine::base::{Index, MemberId, Term};
 use kontiki_engine::checkpoint::CheckpointId;
 use kontiki_engine::keyspace::request::RangeRequest;
+use kontiki_engine::keyspace::v2::{Read, ReadKind};
 use kontiki_engine::shard::checkpoints::CheckpointLimits;
 use kontiki_engine::shard::event::{
-    CheckpointEffect, EndReason, Event, Notice, PeerMessage, Request, Response, WriteRequest,
+    CheckpointEffect, EndReason, Event, Notice, PeerMessage, ReadRequest, Request, Response,
+    WriteRequest,
 };
 
 use crate::driver::{Driver, SEGMENT_SIZE_BYTES, everything, put};
@@ -204,18 +206,22 @@ fn crash_at_every_step(limits: CheckpointLimits) {
 /// Returns a group whose late member has dropped its keys. Its effects on checkpoints are not performed yet.
 fn without_keys() -> (Group, MemberId) {
     let (mut group, late) = far_behind_with(TIGHT_LIMITS);
+    run_until_keys_dropped(&mut group, late);
+    (group, late)
+}
+
+fn run_until_keys_dropped(group: &mut Group, late: MemberId) {
     for round in 0.. {
         assert!(round < 10_000, "it keeps its keys");
         if round % 50 == 0 {
-            tick(&mut group);
+            tick(group);
         }
-        exchange(&mut group, late);
+        exchange(group, late);
         if !group.member(late).shard.has_keys() {
             break;
         }
         group.member(late).perform_checkpoint();
     }
-    (group, late)
 }
 
 /// Lets each member work and delivers its messages once. The checkpoint thread of the late member stands still.
@@ -267,6 +273,36 @@ fn reads_wait_for_a_reload() {
     assert!(range.kvs.len() > 1);
     group.members.insert(other, stopped);
     assert_caught_up(&mut group, late);
+}
+
+/// Goal: a v2 wait whose round ends during a reload does not get the index of the empty keyspace.
+#[test]
+fn v2_waits_outlast_a_reload() {
+    let (mut group, late) = far_behind_with(TIGHT_LIMITS);
+    let wait = Read {
+        path: "/a".into(),
+        is_recursive: false,
+        kind: ReadKind::Wait(2),
+    };
+    let request = Request::from(ReadRequest::V2(Box::new(wait)));
+    // The second wait begins with a round.
+    let first = group.ask(late, request.clone());
+    group.cut_off.insert(late);
+    while group.member(late).take(first).is_none() {
+        group.run(Duration::from_millis(100));
+    }
+    group.cut_off.clear();
+    let wait = group.ask(late, request);
+    run_until_keys_dropped(&mut group, late);
+    assert!(group.member(late).take(wait).is_none());
+    for _ in 0..30 {
+        tick(&mut group);
+        exchange(&mut group, late);
+    }
+    assert!(group.member(late).take(wait).is_none(), "no keys yet");
+    group.member(late).settle();
+    let response = group.member(late).take(wait);
+    assert!(matches!(response, Some((_, Ok(Response::V2(_))))));
 }
 
 /// Goal: a follower without keys exits if the received file is corrupt, and gets it again after its start.
