@@ -1,5 +1,6 @@
 //! Requests of the simulated clients, and the hand-over of responses to the checkers.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use kontiki_engine::base::LeaseId;
@@ -21,6 +22,9 @@ use super::workload::LEASES_USED;
 
 /// Grace period after the faults end; from then on every request must succeed.
 pub(super) const CALM_GRACE: Duration = Duration::from_secs(10);
+
+/// Seconds of each cycle in which all clients use the leader. Only followers without clients get held appends.
+const LEADER_ONLY_SECONDS: Range<u64> = 180..220;
 
 /// Request without a response.
 #[derive(Clone, Copy, Debug)]
@@ -52,7 +56,7 @@ impl Cluster {
             matches!(self.phase, Phase::Calm { since } if self.now.since(since) > grace);
         // In the calm only current members must serve.
         let members = match self.phase {
-            Phase::Runbook | Phase::Faults => self.present(),
+            Phase::Runbook | Phase::Faults => self.endpoints(),
             Phase::Calm { .. } | Phase::Lasting | Phase::Quiet | Phase::Drain => self.serving(),
         };
         for _ in 0..self.dice.between(1, self.conditions.burst_max) {
@@ -67,6 +71,14 @@ impl Cluster {
             self.ask(member, request, kind, must_succeed)?;
         }
         Ok(())
+    }
+
+    /// Returns the members that clients choose among while there are faults.
+    pub(super) fn endpoints(&self) -> Vec<usize> {
+        let second = self.now.since(Moment(0)).as_secs() % LEADER_ONLY_SECONDS.end;
+        let is_leader_only = self.phase == Phase::Faults && LEADER_ONLY_SECONDS.contains(&second);
+        let leader = self.first_leader().filter(|_| is_leader_only);
+        leader.map_or_else(|| self.present(), |leader| vec![leader])
     }
 
     /// Returns whether a member need not serve: its disk hangs, or all disks are slow, or that ended a moment ago.

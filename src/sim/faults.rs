@@ -178,13 +178,17 @@ impl Cluster {
     fn victim(&mut self) -> usize {
         let present = self.present();
         let any = present[self.dice.place(present.len())];
+        let at_leader = self.dice.below(3) == 0;
+        self.first_leader().filter(|_| at_leader).unwrap_or(any)
+    }
+
+    /// Returns the first member that takes itself for the leader.
+    pub(super) fn first_leader(&self) -> Option<usize> {
         let leads = |member: &Member| {
             let process = member.process.as_ref();
             process.is_some_and(|process| process.shard.raft().role() == Role::Leader)
         };
-        let leader = self.members.iter().position(leads);
-        let at_leader = self.dice.below(3) == 0;
-        leader.filter(|_| at_leader).unwrap_or(any)
+        self.members.iter().position(leads)
     }
 
     /// Picks a member other than this one, if there is one.

@@ -205,7 +205,7 @@ impl V2Clients {
 
 impl Cluster {
     pub(super) fn ask_v2(&mut self) -> Verdict {
-        let members = self.present();
+        let members = self.endpoints();
         let (Some(clients), Phase::Faults | Phase::Calm { .. } | Phase::Lasting) =
             (&mut self.v2, self.phase)
         else {
