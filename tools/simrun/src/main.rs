@@ -322,6 +322,10 @@ fn sweep(arguments: &Arguments, options: &(dyn Fn(u64) -> Options + Sync)) -> Fi
                         return;
                     }
                     let report = run(options(seed));
+                    // The full report follows at the end, which may be hours away.
+                    if let Some(violation) = &report.violation {
+                        eprintln!("seed {seed}: {violation}");
+                    }
                     let mut findings = findings.lock().unwrap_or_else(PoisonError::into_inner);
                     findings.add(report);
                 }
