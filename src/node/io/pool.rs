@@ -5,7 +5,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use crossbeam::channel::{Sender, bounded};
+use crossbeam::channel::{Sender, TrySendError, bounded};
 use kontiki_engine::base::limits::{POOL_JOBS_MAX, POOL_THREADS_MAX};
 
 use super::background::{cpu_count, spawn_background};
@@ -61,8 +61,7 @@ impl Pool {
                 let _sent = sender.send(work());
             }
         };
-        let jobs = self.jobs.get_or_init(|| self.start());
-        jobs.try_send(Box::new(job)).map_err(|_| PoolBusy)?;
+        self.submit(job).map_err(|_| PoolBusy)?;
         receiver.receive().await.ok_or(PoolBusy)
     }
 
@@ -72,17 +71,22 @@ impl Pool {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Receiver<T> {
         let (sender, receiver) = mailbox(1);
-        let jobs = self.jobs.get_or_init(|| self.start());
-        if let Err(rejected) = jobs.try_send(Box::new(move || drop(sender.send(work())))) {
-            rejected.into_inner()();
+        if let Err(job) = self.submit(move || drop(sender.send(work()))) {
+            job();
         }
         receiver
     }
 
     /// Frees a large value on one of the threads, or here if too many jobs wait.
     pub fn free(&self, value: impl Send + 'static) {
+        let _rejected = self.submit(move || drop(value));
+    }
+
+    /// Queues a job. Returns it if too many wait.
+    fn submit(&self, job: impl FnOnce() + Send + 'static) -> Result<(), Job> {
         let jobs = self.jobs.get_or_init(|| self.start());
-        let _sent = jobs.try_send(Box::new(move || drop(value)));
+        jobs.try_send(Box::new(job))
+            .map_err(TrySendError::into_inner)
     }
 
     fn start(&self) -> Sender<Job> {
