@@ -14,6 +14,10 @@ check)
         echo "$data has no member data: mount its disk. If the data is lost, use kontiki deploy with --rejoin, --recover or --restore" >&2
         exit 1
     }
+    [ ! -e $etc/served ] || cat $etc/served >/dev/null || {
+        echo "$etc/served cannot be read, so $data may have superseded data: give the file mode 644, or remove it to accept this data" >&2
+        exit 1
+    }
     if is_other_data && grep -qsxF "$incarnation" $etc/served; then
         echo "$data has superseded data: this host has since run with other data, which a mount may hide." \
             "Put the newer data there, or use kontiki deploy with --rejoin or --restore. To go back to the old data, remove $etc/served" >&2
