@@ -156,7 +156,7 @@ fn servers_in_path() {
     let script = r#"
         mkdir bin servers && cp "$0" bin && cd servers &&
         printf '#!/bin/sh\necho etcd Version: 3.7.4; echo kontiki 0.2.0' | tee etcd >kontiki && chmod +x * &&
-        PATH="$PWD" ../bin/kontiki-load compare"#;
+        PATH="$PWD" && ../bin/kontiki-load compare || ../bin/kontiki-load compare --etcd ./etcd"#;
     let output = Command::new("sh")
         .args(["-c", script, env!("CARGO_BIN_EXE_kontiki-load")])
         .current_dir(home.path())
@@ -164,5 +164,5 @@ fn servers_in_path() {
         .output()
         .expect("sh runs");
     let error = String::from_utf8_lossy(&output.stderr);
-    assert!(error.contains("a link to kontiki"), "{output:?}");
+    assert_eq!(error.matches("a link to kontiki").count(), 2, "{output:?}");
 }

@@ -54,14 +54,14 @@ impl Program {
         let output = output.filter(|output| output.status.success());
         let said = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
         // The release archive installs Kontiki under the name etcd too.
-        if path == Path::new("etcd")
+        if kind == Kind::Etcd
             && said
                 .as_ref()
                 .is_some_and(|said| said.contains("\nkontiki "))
         {
             let (path, hint) = (
-                "etcd".to_owned(),
-                "that is a link to kontiki; name a real etcd with --etcd",
+                path.display().to_string(),
+                "that is a link to kontiki; name a real etcd with --etcd, or use compare --other-kontiki",
             );
             return Err(ClusterError::NoProgram { kind, path, hint });
         }
