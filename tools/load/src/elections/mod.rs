@@ -70,8 +70,8 @@ pub struct Spec {
     /// Duration of the load.
     #[arg(long, value_parser = duration, default_value = "1m")]
     duration: Duration,
-    /// Limit of elections. More of them are a failure [default: any number]. After an election, --out also gets
-    /// the logs of the members.
+    /// Limit of elections. More of them are a failure, and so are 30 s without a successful put [default: any number].
+    /// After an election, --out also gets the logs of the members.
     #[arg(long, value_name = "COUNT")]
     elections_max: Option<u64>,
     #[command(flatten)]
@@ -147,12 +147,19 @@ impl Found for Elections {
         report::csv(&self.seen)
     }
 
-    /// Too many elections, and wrong responses. Unanswered puts are no failure.
+    /// Too many elections, a limit that was checked without load, and wrong responses. Single failed puts are no failure.
     fn failures(&self) -> Vec<String> {
         let mut reasons = Vec::new();
         let elections = self.seen.count.elections();
         if let Some(max) = self.elections_max.filter(|max| elections > *max) {
             reasons.push(format!("{elections} spurious elections, above {max}"));
+        }
+        let puts = &self.seen.puts;
+        let gap = Duration::from_nanos(puts.longest_gap_ns);
+        if self.elections_max.is_some() && (puts.acknowledged == 0 || gap > PATIENCE) {
+            reasons.push(format!(
+                "no put succeeded for {gap:.0?}, so elections were not counted under load"
+            ));
         }
         if let Some((wrong, first)) = self.seen.puts.failed.get(WRONG_ANSWER) {
             reasons.push(format!("{wrong} wrong responses, the first: {first}"));
@@ -407,6 +414,7 @@ mod tests {
                 ..Elections::default()
             };
             (found.seen.count.first_term, found.seen.count.term) = (2, 3);
+            found.seen.puts.acknowledged = 1;
             let failed = (code.to_owned(), (4, "why".to_owned()));
             found.seen.puts.failed = BTreeMap::from([failed]);
             assert_eq!(found.failures(), expected);
@@ -417,5 +425,18 @@ mod tests {
         check(Some(0), "timeout", &[above]);
         let wrong = "4 wrong responses, the first: why";
         check(None, WRONG_ANSWER, &[wrong]);
+    }
+
+    /// Goal: a cluster that accepts no puts does not pass the limit of elections.
+    #[test]
+    fn limit_needs_load() {
+        for (acknowledged, gap_seconds, failure_count) in [(0, 5, 1), (9, 31, 1), (9, 30, 0)] {
+            let mut found = Elections::default();
+            found.seen.puts.acknowledged = acknowledged;
+            found.seen.puts.longest_gap_ns = whole_ns(Duration::from_secs(gap_seconds));
+            assert!(found.failures().is_empty());
+            found.elections_max = Some(0);
+            assert_eq!(found.failures().len(), failure_count);
+        }
     }
 }
