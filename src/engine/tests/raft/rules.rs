@@ -51,17 +51,23 @@ fn quorum_and_tolerated_faults() {
     }
 }
 
+/// Returns five voters without links, and their former leader, which has the longest log.
+fn five_isolated_voters(seed: u64) -> (Cluster, MemberId) {
+    let mut cluster = Cluster::of_voters(5, seed);
+    assert!(writes(&mut cluster, 1));
+    let old = cluster.leader().expect("it has written");
+    cluster.split(&[&[1], &[2], &[3], &[4], &[5]]);
+    cluster.propose(old, Payload::Data(2));
+    cluster.run(LONG);
+    (cluster, old)
+}
+
 /// Goal: a voter with a longer log and no majority does not keep the only possible winner from its election.
 #[test]
 fn longer_log_without_a_majority() {
     for seed in 0..20 {
-        let mut cluster = Cluster::of_voters(5, seed);
-        assert!(writes(&mut cluster, 1));
-        let old = cluster.leader().expect("it has written");
+        let (mut cluster, old) = five_isolated_voters(seed);
         let hub = MemberId(old.0 % 5 + 1);
-        cluster.split(&[&[1], &[2], &[3], &[4], &[5]]);
-        cluster.propose(old, Payload::Data(2));
-        cluster.run(LONG);
         cluster.cuts.retain(|&(from, to)| from != hub && to != hub);
         assert!(writes(&mut cluster, 3), "seed {seed}");
     }
@@ -71,12 +77,7 @@ fn longer_log_without_a_majority() {
 #[test]
 fn returning_voter_with_a_shorter_log() {
     for seed in 0..20 {
-        let mut cluster = Cluster::of_voters(5, seed);
-        assert!(writes(&mut cluster, 1));
-        let old = cluster.leader().expect("it has written");
-        cluster.split(&[&[1], &[2], &[3], &[4], &[5]]);
-        cluster.propose(old, Payload::Data(2));
-        cluster.run(LONG);
+        let (mut cluster, old) = five_isolated_voters(seed);
         let down = [0, 1, 2].map(|offset| MemberId((old.0 + offset) % 5 + 1));
         for id in down {
             cluster.crash(id, false);
