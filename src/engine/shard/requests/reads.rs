@@ -167,7 +167,10 @@ impl Shard {
     /// Runs reads for what is left of the turn: new ones first, because most are short, with at most half
     /// of it; then those under way, one after the other.
     pub(in crate::shard) fn run_reads(&mut self, steps: &mut Steps) {
-        if self.has_due_v2_waiters() && self.has_keys() {
+        if !self.has_keys() {
+            return;
+        }
+        if self.has_due_v2_waiters() {
             let mut half = steps.half();
             self.wake_v2_waiters(&mut half);
             steps.put_back(half);
@@ -244,7 +247,6 @@ impl Shard {
         let mut started = 0;
         while !steps.spent()
             && self.has_auth()
-            && self.has_keys()
             && self.requests.reads.running.len() < SHARD_RANGE_JOBS_MAX
             && let Some(first) = self.requests.reads.waiting.front()
             && self.prepare_check(self.auth(), &first.caller, steps)
