@@ -11,11 +11,8 @@
 
 use std::time::Duration;
 
-use kontiki_engine::raft::Role;
-
 use super::cluster::{Cluster, Next, Phase};
 use super::conditions::FaultKind;
-use super::member::Member;
 use super::trace::What;
 
 /// Attempts per run, while some members have not met.
@@ -75,11 +72,7 @@ impl Cluster {
 
     /// Cuts off a leader and one other member. The member that the leader never met is on the other side.
     pub(super) fn estrange(&mut self) {
-        let leads = |member: &Member| {
-            let process = member.process.as_ref();
-            process.is_some_and(|process| process.shard.raft().role() == Role::Leader)
-        };
-        let Some(leader) = self.members.iter().position(leads) else {
+        let Some(leader) = self.first_leader() else {
             return;
         };
         let Some(stranger) = self.network.stranger_to(leader) else {

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use kontiki_engine::base::{Instant, Term};
-use kontiki_engine::raft::{Role, majority_size};
+use kontiki_engine::raft::majority_size;
 
 use super::clock::Moment;
 use super::cluster::{Cluster, Next, Phase};
@@ -184,11 +184,7 @@ impl Cluster {
 
     /// Returns the first member that takes itself for the leader.
     pub(super) fn first_leader(&self) -> Option<usize> {
-        let leads = |member: &Member| {
-            let process = member.process.as_ref();
-            process.is_some_and(|process| process.shard.raft().role() == Role::Leader)
-        };
-        self.members.iter().position(leads)
+        (0..self.members.len()).find(|&number| self.leads(number))
     }
 
     /// Picks a member other than this one, if there is one.

@@ -127,7 +127,7 @@ impl Cluster {
 
     /// Checks whether any member leads while all disks are slow.
     pub(super) fn look_for_leader(&mut self) {
-        let leader = (0..self.members.len()).find(|&number| self.leads(number));
+        let leader = self.first_leader();
         let now = self.now;
         let Some(slow) = self.slow_in_calm.as_mut().filter(|slow| now < slow.until) else {
             return;
@@ -174,7 +174,7 @@ impl Cluster {
 
     /// Returns the voters, if they have a leader, no change is under way, and all are whole.
     pub(super) fn settled_voters(&self) -> Option<Vec<usize>> {
-        let leader = (0..self.members.len()).find(|&number| self.leads(number))?;
+        let leader = self.first_leader()?;
         let listed = self.group.newest();
         let voters: Vec<usize> = listed
             .iter()
@@ -198,7 +198,7 @@ impl Cluster {
 
     /// Makes one disk hang, if all other members are whole and have a majority without it.
     pub(super) fn hang_in_calm(&mut self) {
-        let leader = (0..self.members.len()).find(|&number| self.leads(number));
+        let leader = self.first_leader();
         let (Some(leader), Some(voters)) = (leader, self.settled_voters()) else {
             return;
         };

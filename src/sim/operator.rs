@@ -12,7 +12,7 @@ use kontiki_engine::base::MemberId;
 use kontiki_engine::base::limits::SIM_MEMBERS_MAX;
 use kontiki_engine::base::timeouts::{FixedTimeouts, TimeoutPolicy};
 use kontiki_engine::keyspace::auth::{Access, Change, Permission};
-use kontiki_engine::raft::{ReadMode, Role};
+use kontiki_engine::raft::ReadMode;
 use kontiki_engine::shard::event::{
     Answer, Caller, ClientRequest, LocalRequest, Member as Listed, MembershipRequest, Refusal,
     Request, Response, Ticket, WriteRequest,
@@ -165,7 +165,7 @@ impl Cluster {
                 process.shard.raft().membership().read_mode == ReadMode::Quorum
             })
         };
-        let leader = (0..self.members.len()).find(|&number| self.leads(number));
+        let leader = self.first_leader();
         if let Some(at) = leader.filter(lacks_them).filter(|_| self.is_unchanging()) {
             self.operator.changes_until = self.now.after(self.conditions.patience);
             let request = MembershipRequest::ReadMode(ReadMode::Lease);
@@ -332,12 +332,8 @@ impl Cluster {
 
     /// Returns a member that leads, or believes so.
     fn leader(&mut self) -> Option<usize> {
-        let leads = |member: &Member| {
-            let process = member.process.as_ref();
-            process.is_some_and(|process| process.shard.raft().role() == Role::Leader)
-        };
         let leaders: Vec<usize> = (0..self.members.len())
-            .filter(|&number| leads(&self.members[number]))
+            .filter(|&number| self.leads(number))
             .collect();
         let count = leaders.len();
         (count > 0).then(|| leaders[self.dice.place(count)])
