@@ -91,7 +91,7 @@ impl Schedule {
         } = &self.target;
         let interval = settings.timing().probe_interval();
         let (mut session, mut refresh, mut backoff) = (None, now(), interval);
-        while self.wait(is_spare, refresh, interval) {
+        while self.wait(&mut session, is_spare, refresh) {
             let outcome = self.probe(&mut session);
             backoff = match &outcome {
                 Ok(response) if response.is_learner => SLOW_INTERVAL,
@@ -121,8 +121,11 @@ impl Schedule {
     }
 
     /// Waits for this thread's next probe. Returns false if there is none.
-    fn wait(&self, is_spare: bool, refresh: Instant, interval: Duration) -> bool {
+    fn wait(&self, session: &mut Option<Session>, is_spare: bool, refresh: Instant) -> bool {
+        let interval = self.target.settings.timing().probe_interval();
         while !self.is_stopped.load(Relaxed) {
+            // A member that shuts down waits for the clients of idle connections too.
+            session.take_if(|session| is_spare && session.is_closing());
             let due = match Instant(self.due.load(Relaxed)) {
                 due if !is_spare => due,
                 due if self.is_up.load(Relaxed) => refresh.min(due + interval / 4),

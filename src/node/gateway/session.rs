@@ -181,6 +181,14 @@ impl Session {
         matches!(self, Session::Knocks { until, .. } if now() >= *until)
     }
 
+    /// Reads an idle connection without waiting. Returns whether the member has ended it, or wants to.
+    pub(super) fn is_closing(&mut self) -> bool {
+        match self {
+            Session::Calls(calls) => calls.channel.cancel().is_err() || !calls.channel.has_room(),
+            Session::Knocks { .. } => false,
+        }
+    }
+
     /// After an error other than an overload, the session must not be used again.
     pub(super) fn probe(&mut self, target: &Target) -> Result<Response, ClientError> {
         let time_max = match self {

@@ -230,10 +230,14 @@ async fn drain_edge(edge: &Rc<Edge>) {
     let polls = CONNECTION_DRAIN_SECONDS_MAX * 1_000 / POLL_INTERVAL.as_millis() as u64;
     for _ in 0..polls {
         if edge.connection_count() == 0 && !edge.observer.awaits_audited() {
-            break;
+            return;
         }
         sleep(POLL_INTERVAL).await;
     }
+    tracing::warn!(
+        connections = edge.connection_count(),
+        "the shutdown timed out while waiting for clients: their calls in flight fail"
+    );
 }
 
 /// Mails this core's requests to the shard's core, a batch per turn.

@@ -72,6 +72,18 @@ func TestChoiceOfMembers(t *testing.T) {
 	})
 }
 
+// Goal: a member's shutdown does not wait for the connections of the probes.
+func TestProbesLetMemberStop(t *testing.T) {
+	t.Parallel()
+	m := member.Start(t, member.Subject(t), member.Options{AdvertiseOwnURL: true})
+	member.StartGateway(t, m.Kind, []string{m.Address})
+	await(t, "the spare connection", func() bool { return metric(m, "grpc_server_handled_total", "MemberList", "OK") > 0 })
+	m.Stop(t)
+	if strings.Contains(m.Log(), "the shutdown timed out") {
+		t.Errorf("the member has logged:\n%s", m.Log())
+	}
+}
+
 // Goal: probes without a certificate or a user leave no trail of rejections, and a client's own certificate still names its user.
 func TestQuietProbes(t *testing.T) {
 	withBoth(t, func(t *testing.T, kind member.Kind) {
