@@ -248,6 +248,7 @@ impl Member {
                 .expect("an empty state is valid"),
             auth: AuthTable::default(),
             position,
+            downgrade_level: None,
         };
         let members = (0..self.founders).map(|number| ShardMember {
             id: member_id(number),

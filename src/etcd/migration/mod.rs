@@ -158,6 +158,7 @@ impl<'a, R: ReadAt + ?Sized> Database<'a, R> {
             },
             keyspace: state.keyspace,
             auth: state.auth,
+            downgrade_level: None,
         })
     }
 }

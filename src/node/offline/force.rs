@@ -89,6 +89,7 @@ pub(crate) fn force_new_cluster(config: &Config) -> Result<(), ForceError> {
         let last = shard.position();
         FirstState {
             auth: shard.auth().clone(),
+            downgrade_level: shard.downgrade_level(),
             position: CheckpointId {
                 index: last.index,
                 term: last.term,

@@ -106,6 +106,7 @@ pub fn restore(command: &RestoreCommand) -> Result<String, RestoreError> {
             keyspace: imported.keyspace,
             auth: imported.auth,
             position: FIRST,
+            downgrade_level: None,
         })
     })?;
     let revision = states[0].keyspace.committed_revision();

@@ -7,7 +7,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::State;
 use super::cluster::ClusterChange;
 use crate::base::limits::SLICE_STEPS_MAX;
-use crate::base::{ClusterId, Feature, Index, ShardId, Term};
+use crate::base::{ClusterId, Feature, FeatureLevel, Index, ShardId, Term};
 use crate::checkpoint::{Block, CheckpointId, Origin, Writer};
 use crate::keyspace::Keyspace;
 use crate::keyspace::auth::AuthTable;
@@ -20,6 +20,8 @@ pub struct FirstState {
     pub keyspace: Keyspace,
     pub auth: AuthTable,
     pub position: CheckpointId,
+    /// Level at which a downgrade keeps the cluster, if one is enabled.
+    pub downgrade_level: Option<FeatureLevel>,
 }
 
 /// Blocks of a [`FirstState`].
@@ -78,7 +80,10 @@ impl FirstState {
         } else {
             Feature::Auth
         };
-        let changes = std::iter::once(ClusterChange::FeatureLevel(feature.level()))
+        let downgrade = self.downgrade_level;
+        let level = feature.level().max(downgrade.unwrap_or_default());
+        let changes = std::iter::once(ClusterChange::FeatureLevel(level))
+            .chain(downgrade.map(|_| ClusterChange::Downgraded(true)))
             .chain(members.map(ClusterChange::MemberAdded))
             .chain(auth.into_iter().map(ClusterChange::Auth));
         let mut state = State::default();

@@ -10,7 +10,7 @@ use super::cluster::ClusterChange;
 use super::entry::{ArchivedEntryBody, EntryBody, ForwardId};
 use super::migration::Migration;
 use crate::base::planted::Planted;
-use crate::base::{HardState, Index, MemberId};
+use crate::base::{FeatureLevel, HardState, Index, MemberId};
 use crate::checkpoint::{Restored, Source};
 use crate::frame::{self, AccessError, Record, RecordHeader};
 use crate::keyspace::Keyspace;
@@ -45,6 +45,15 @@ impl Replayed {
     #[must_use]
     pub fn migration(&self) -> Migration {
         self.state.cluster.migration()
+    }
+
+    /// Returns the feature level at the end of the log, if a downgrade is enabled there.
+    #[must_use]
+    pub fn downgrade_level(&self) -> Option<FeatureLevel> {
+        let cluster = &self.state.cluster;
+        cluster
+            .is_downgraded_at_head()
+            .then(|| cluster.feature_level_at_head())
     }
 
     /// Returns the keyspace.

@@ -71,6 +71,7 @@ pub fn salvage(config: &Config, target: &Path) -> Result<String, SalvageError> {
             keyspace,
             auth,
             position: FIRST,
+            downgrade_level: None,
         });
     }
     let revision = states[0].keyspace.committed_revision();

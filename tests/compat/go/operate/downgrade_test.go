@@ -11,7 +11,8 @@ import (
 	"kontiki/tests/member"
 )
 
-// TestDowngrade: every step, through each member in turn, is answered as etcd answers it, and a restart forgets nothing.
+// TestDowngrade: every step, through each member in turn, is answered as etcd answers it, and neither a restart nor
+// --force-new-cluster forgets anything.
 func TestDowngrade(t *testing.T) {
 	t.Parallel()
 	transcript := func(members []*member.Member) (lines []string) {
@@ -39,6 +40,20 @@ func TestDowngrade(t *testing.T) {
 		shows("3.6")
 		step(pb.DowngradeRequest_ENABLE, "3.6")
 		step(pb.DowngradeRequest_VALIDATE, "3.5")
+		step(pb.DowngradeRequest_CANCEL, "")
+		shows("3.7")
+		step(pb.DowngradeRequest_ENABLE, "3.6")
+		shows("3.6")
+		for _, m := range members {
+			m.Stop(t)
+		}
+		forced := member.Options{Flags: []string{"--force-new-cluster", "--data-dir", members[0].DataDir}}
+		members = []*member.Member{member.Start(t, members[0].Kind, forced)}
+		shows("3.6")
+		if members[0].Kind.Name == "kontiki" {
+			// The data alone would need only level 3.
+			awaitSeries(t, members[0], "kontiki_feature_level", 11, many)
+		}
 		step(pb.DowngradeRequest_CANCEL, "")
 		shows("3.7")
 		return lines
