@@ -12,6 +12,7 @@ use kontiki_http2::{Event, Reason};
 use slab::Slab;
 
 use super::link::Link;
+use super::route::is_only_authorized;
 use super::source::PassedStream;
 use super::unavailable;
 use crate::client::ResponseFields;
@@ -39,6 +40,8 @@ pub(crate) enum Output {
     Returned {
         request: Vec<u8>,
         has_ended: bool,
+        /// Set if the source has checked the caller's permission.
+        is_authorized: bool,
     },
 }
 
@@ -270,7 +273,9 @@ impl Call {
                 return self.take_status(fields.status());
             }
             Event::Data { data, end, .. } => {
-                self.response.push(data);
+                if !is_only_authorized(self.head.method) {
+                    self.response.push(data);
+                }
                 return end
                     && self.take_status(unavailable("the migration's source sent no status"));
             }
@@ -410,16 +415,19 @@ impl Call {
         if !self.has_output() {
             return (None, 0);
         }
+        let is_authorized = is_only_authorized(self.head.method)
+            && self.status().is_some_and(|status| status.code == Code::Ok);
         let response = &mut self.response;
         response.taken_bytes = response.bytes.len();
         let output = match &response.end {
             _ if response.taken_bytes > 0 => {
                 Output::Part(std::mem::take(&mut response.bytes).into())
             }
-            Some(status) => Output::End(status.clone()),
-            None => Output::Returned {
+            Some(status) if !is_authorized => Output::End(status.clone()),
+            _ => Output::Returned {
                 request: std::mem::take(&mut self.request.bytes),
                 has_ended: self.request.has_ended,
+                is_authorized,
             },
         };
         (Some(output), std::mem::take(&mut response.message_count))

@@ -154,10 +154,11 @@ impl Relay {
                 .messages_sent
                 .add(messages);
         }
-        if let Some(Output::Returned { .. }) = output {
-            // Of the calls that return, only a lock or a campaign may have written at the source.
-            call.line
-                .take_if(|_| !matches!(call.head.method, Method::Lock | Method::Campaign));
+        if let Some(Output::Returned { is_authorized, .. }) = output {
+            // This member writes its own line, unless the source has authorized the call. A lock or a campaign gets
+            // both lines, because it may have written at the source.
+            let may_have_written = matches!(call.head.method, Method::Lock | Method::Campaign);
+            call.line.take_if(|_| !may_have_written && !is_authorized);
             self.close(slot);
         }
         self.is_due = true;

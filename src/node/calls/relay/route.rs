@@ -14,7 +14,13 @@ const NO_TOKEN: &str = "anonymous";
 /// Returns whether a call is passed to the source.
 pub(crate) fn is_for_source(method: Method, fields: &RequestFields) -> bool {
     // A backup lists the shards before its snapshot, and only the source knows its token.
-    !fields.is_local && (!is_local(method) || method == Method::Shards && fields.token.is_some())
+    let needs_token_check = method == Method::Shards || is_only_authorized(method);
+    !fields.is_local && (!is_local(method) || needs_token_check && fields.token.is_some())
+}
+
+/// Returns whether the source only checks the token of a passed call. If it succeeds there, this member serves it.
+pub(super) fn is_only_authorized(method: Method) -> bool {
+    method == Method::MemberList
 }
 
 fn is_local(method: Method) -> bool {
@@ -152,7 +158,11 @@ pub(super) mod tests {
             check(request(method.path(), &[]), false);
         }
         check(request(Method::Shards.path(), &[]), false);
-        check(request(Method::Shards.path(), &[("token", "a.1")]), true);
+        for method in [Method::Shards, Method::MemberList] {
+            let fields = [("token", "a.1"), ("kontiki-local", "true")];
+            check(request(method.path(), &fields[..1]), true);
+            check(request(method.path(), &fields), false);
+        }
         check(request("/no.Such/Call", &[]), false);
         check(
             request(Method::Put.path(), &[("grpc-timeout", "soon")]),

@@ -2,6 +2,7 @@
 
 use std::task::Context;
 
+use kontiki_engine::shard::event::Caller;
 use kontiki_etcd::api::convert::FRAME_PREFIX_BYTES;
 use kontiki_etcd::api::method::{Method, Shape};
 
@@ -115,7 +116,11 @@ impl<S: Sink> Calls<S> {
             Some(Output::Returned {
                 mut request,
                 has_ended,
+                is_authorized,
             }) => {
+                if is_authorized {
+                    call.caller = Caller::Member;
+                }
                 request.extend(passed.0.take_partial());
                 call.state = State::Receiving(std::mem::take(&mut passed.0));
                 self.receive(slot, &request, has_ended);

@@ -13,9 +13,11 @@ import (
 	"sync"
 	"testing"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/encoding/gzip"
+	"google.golang.org/grpc/metadata"
 
 	"kontiki/tests/member"
 )
@@ -104,6 +106,25 @@ func TestBackupWhileFollowing(t *testing.T) {
 		if output, err := exec.CommandContext(m.ctx, member.Subject(t).Binary, words...).CombinedOutput(); err != nil {
 			t.Errorf("backup of %s: %v\n%s", kind.Name, err, output)
 		}
+	}
+}
+
+// TestMembersWhileFollowing: a token of the source lists the new members, as auto-sync does. An invalid token lists nothing.
+func TestMembersWhileFollowing(t *testing.T) {
+	t.Parallel()
+	for _, kind := range []member.Kind{member.Newest(t), member.Subject(t)} {
+		m := newMigration(t, kind, 1, true)
+		m.start()
+		certified := m.dial(clientv3.Config{Endpoints: urls(m.target), TLS: m.certified("ann")})
+		want := member.Must(certified.MemberList(m.ctx)).Members
+		for _, options := range [][]clientv3.OpOption{nil, {clientv3.WithSerializable()}} {
+			got, err := m.connect(m.target, "bob").MemberList(m.ctx, options...)
+			if err != nil || fmt.Sprint(got.Members) != fmt.Sprint(want) {
+				t.Errorf("source %s: got %v, %v; want %v", kind.Name, got, err, want)
+			}
+		}
+		_, err := certified.MemberList(metadata.AppendToOutgoingContext(m.ctx, "token", "invalid.1"))
+		m.expect("a list with an invalid token", err, rpctypes.ErrInvalidAuthToken)
 	}
 }
 
