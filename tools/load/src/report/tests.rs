@@ -128,7 +128,7 @@ fn one_run_as_text() {
 kontiki-load: put, 64 in flight, 256 B values
 
 The servers completed 750 operations per second for 4.0 s, with p50 5 ms and p99 9.90 ms, but 1 operation failed, the
-run ended early and p99 has too few samples.
+run was partial and p99 has too few samples.
 
 !! PARTIAL RESULT: the server went away. All figures are of the 4.0 s that ran.
 
@@ -242,7 +242,7 @@ fn sentences_are_honest() {
     marred[1].partial = Some("cut".to_owned());
     check(
         &marred,
-        &[", but 1,200 operations failed, 1 of 6 runs ended early and 1 pair had to be left out."],
+        &[", but 1,200 operations failed, 1 of 6 runs were partial and 1 pair had to be left out."],
     );
     check(&marred[..2], &["There is no complete pair"]);
     check(&[sample("a", 1_000), sample("b", 2_000)], &["may be noise"]);

@@ -199,8 +199,8 @@ fn doubts(runs: &[RunResult], comparisons: &[Comparison]) -> Vec<String> {
         frequent(|done| done.conflicts, "had a conflict"),
         (changes > 0).then(|| format!("the cluster had {}", counted(changes, "leader change"))),
         (partial > 0).then(|| match runs.len() {
-            1 => "the run ended early".to_owned(),
-            all => format!("{partial} of {all} runs ended early"),
+            1 => "the run was partial".to_owned(),
+            all => format!("{partial} of {all} runs were partial"),
         }),
         (left_out > 0).then(|| format!("{} had to be left out", counted(left_out as u64, "pair"))),
         noted.then(|| "the warnings below apply".to_owned()),

@@ -44,7 +44,7 @@ pub(super) fn compare(shown: &Shown<'_>, saved: &[RunResult]) -> Vec<Block> {
         }
         if !old.is_clean() {
             blocks.push(Block::Warning(format!(
-                "{}: the baseline had errors or ended early",
+                "{}: the baseline had errors or was partial",
                 run.name
             )));
         }
