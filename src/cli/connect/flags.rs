@@ -150,6 +150,7 @@ impl Flags {
             request_bytes_max: size_or(self.max_request_bytes, REQUEST_BYTES_DEFAULT),
             response_bytes_max: size_or(self.max_recv_bytes, RESPONSE_BYTES_DEFAULT),
             token: self.auth_jwt_token.clone(),
+            fallback: None,
             retries: true,
             log: Some(log),
             logs_calls: self.debug,

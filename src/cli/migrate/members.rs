@@ -8,7 +8,7 @@ use kontiki_etcd::api::pb::etcdserverpb::{LeaseKeepAliveRequest, ResponseHeader}
 use kontiki_etcd::api::pb::kontiki::{MigrationPhase, MigrationResponse};
 use kontiki_etcd::api::status::NOT_FOR_LEARNERS;
 use kontiki_node::client::identity;
-use kontiki_node::client::{Client, TICK, in_parallel, pause};
+use kontiki_node::client::{Client, Fallback, TICK, in_parallel, pause};
 use kontiki_node::observe::advice::metrics::Metrics;
 
 use super::history::unreadable;
@@ -92,6 +92,10 @@ fn passage(member: &mut Client, state: &MigrationResponse) -> Passage {
         return Passage::MemberDown(error.to_string());
     }
     (member.settings.is_local, member.settings.token) = (false, None);
+    // The source must get only its own password, and a cluster that rejects it is not the source.
+    if let Some(Fallback::Login(login)) = member.settings.fallback.take() {
+        member.settings.access.login = Some(login);
+    }
     // Renewals pass while other calls are held, but their revision may be old.
     let is_held = state.phase() == MigrationPhase::Holding;
     let header = match is_held {

@@ -25,7 +25,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use kontiki_engine::shard::event::MigrationRefusal;
 use kontiki_etcd::api::pb::kontiki::MigrationPhase;
-use kontiki_node::client::Client;
+use kontiki_node::client::{Client, Fallback, Settings};
 
 use self::copier::Copier;
 use self::retries::Retries;
@@ -107,30 +107,39 @@ struct SourceFlags {
 }
 
 impl SourceFlags {
-    /// Returns a client of the source, unless `--from` is missing.
+    /// Returns a client of the source, unless `--from` is missing. Gives `target` the source's login in any case.
     fn client(&self, flags: &Flags, target: &mut Client) -> Outcome<Option<Client>> {
-        if self.from.is_empty() {
-            return Ok(None);
-        }
         if let Some(both) = self.from.iter().find(|from| flags.endpoints.contains(from)) {
             return Err(Failure::arguments(format!(
                 "{both} is in both --from and --endpoints: --endpoints names the new cluster"
             )));
         }
         let mut flags = flags.clone();
+        (flags.login, flags.password) = (self.from_user.clone(), None);
+        if self.from.is_empty() {
+            share_logins(&mut flags.settings()?, &mut target.settings);
+            return Ok(None);
+        }
         (flags.endpoints, flags.discovery_srv) = (self.from.clone(), None);
         flags.cacert = self.from_cacert.clone().or(flags.cacert);
         flags.cert = self.from_cert.clone().or(flags.cert);
         flags.key_file = self.from_key.clone().or(flags.key_file);
-        (flags.login, flags.password) = (self.from_user.clone(), None);
         let mut source = flags.client()?;
         (source.settings.shard, source.settings.is_local) = (None, false);
-        // The new cluster gets the source's users, so one login serves for both.
-        let (theirs, ours) = (&mut source.settings.access, &mut target.settings.access);
-        theirs.login = theirs.login.take().or_else(|| ours.login.clone());
-        ours.login = ours.login.take().or_else(|| theirs.login.clone());
+        share_logins(&mut source.settings, &mut target.settings);
         Ok(Some(source))
     }
+}
+
+/// The new cluster has its own users at first, and then those of the source. So its client needs both credentials.
+fn share_logins(source: &mut Settings, target: &mut Settings) {
+    let (theirs, ours) = (&mut source.access, &mut target.access);
+    target.fallback = match ours.login {
+        Some(_) => theirs.login.clone().map(Fallback::Login),
+        None => ours.files.own.is_some().then_some(Fallback::Certificate),
+    };
+    theirs.login = theirs.login.take().or_else(|| ours.login.clone());
+    ours.login = ours.login.take().or_else(|| theirs.login.clone());
 }
 
 impl Migrate {

@@ -15,16 +15,25 @@ use super::identity;
 use super::{
     CallError, Channel, ChannelSettings, ClientError, KeepAlive, Request, Retry, TICK, now, pause,
 };
-use crate::tls::access::ClientAccess;
+use crate::tls::access::{ClientAccess, Login};
 
 type Outcome<T = ()> = Result<T, CallError>;
 
 /// Calls of [`Client::call_each`] in flight. With a round trip of 20 ms, that allows 6,400 calls a second.
 const CALLS_IN_FLIGHT_MAX: usize = 128;
 
+/// Credentials for a cluster that has rejected the password of [`ClientAccess::login`].
+#[derive(Clone)]
+pub enum Fallback {
+    Login(Login),
+    /// Calls have no token, so the client's certificate names the user.
+    Certificate,
+}
+
 #[derive(Clone, Default)]
 pub struct Settings {
     pub access: ClientAccess,
+    pub fallback: Option<Fallback>,
     /// Whether endpoints without a scheme, and those with `unix`, use TLS.
     pub prefers_tls: bool,
     pub keep_alive: Option<KeepAlive>,
@@ -287,15 +296,30 @@ impl Client {
             return Ok(());
         };
         self.settings.token = None;
+        let mut token = self.authenticate(login);
+        if let Err(error) = &token
+            && (error.is(AuthError::LoginFailed) || error.is(AuthError::NoPassword))
+            && let Some(fallback) = self.settings.fallback.clone()
+        {
+            token = match fallback {
+                Fallback::Login(login) => self.authenticate(login),
+                Fallback::Certificate => Ok(String::new()),
+            };
+        }
+        self.settings.token = Some(token.map_err(CallError::Login)?);
+        Ok(())
+    }
+
+    /// Returns a token, which is empty if the cluster needs none.
+    fn authenticate(&mut self, login: Login) -> Result<String, ClientError> {
         let request = AuthenticateRequest {
             name: login.user,
             password: login.password,
         };
-        self.settings.token = Some(match self.call_any(&request) {
-            Err(error) if error.is(AuthError::NotEnabled) => String::new(),
-            response => response.map_err(CallError::Login)?.token,
-        });
-        Ok(())
+        match self.call_any(&request) {
+            Err(error) if error.is(AuthError::NotEnabled) => Ok(String::new()),
+            response => Ok(response?.token),
+        }
     }
 
     fn call_any<R: Request>(&mut self, request: &R) -> Result<R::Response, ClientError> {

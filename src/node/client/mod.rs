@@ -28,7 +28,7 @@ use rustls::ClientConfig;
 
 pub use self::calls::{Request, Response};
 pub use self::channel::{Channel, ChannelSettings, KeepAlive};
-pub use self::cluster::{Client, Settings, in_parallel};
+pub use self::cluster::{Client, Fallback, Settings, in_parallel};
 pub use self::error::{CallError, ClientError};
 use self::line::Line;
 pub(crate) use self::line::time_left;

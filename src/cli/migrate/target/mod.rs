@@ -5,6 +5,7 @@ mod deletions;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use kontiki_engine::keyspace::auth::AuthError;
 use kontiki_engine::keyspace::copy::{Batch, CopyError, PLACEHOLDERS_MAX, Version, fill_floor};
 use kontiki_engine::shard::event::{MigrationRefusal, MigrationStep, Refusal};
 use kontiki_etcd::api::pb::etcdserverpb::RangeRequest;
@@ -83,6 +84,13 @@ impl Target {
 
     pub(super) fn state(&mut self) -> Outcome<MigrationResponse> {
         self.call(&MigrationRequest {}).map_err(|error| {
+            if is_login_rejected(&error) {
+                let text = format!(
+                    "cannot log in to the new cluster: {error}. Give its own login as --user, and the source's as \
+                     --from-user"
+                );
+                return Failure::new(error.exit_code(), text);
+            }
             if !error.has_code(Code::Unimplemented) {
                 return error;
             }
@@ -273,6 +281,11 @@ impl Target {
             }
         }
     }
+}
+
+fn is_login_rejected(error: &Failure) -> bool {
+    let is = |one| matches!(error, Failure::Client(call) if call.cause().is(one));
+    is(AuthError::LoginFailed) || is(AuthError::NoPassword) || is(AuthError::UserEmpty)
 }
 
 /// Appends a placeholder to the last revision, so that a watch from there is told that it is compacted.
