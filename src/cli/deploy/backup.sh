@@ -24,6 +24,7 @@ sync ".$new.history-id"
 mv "$saved" "$new"
 rm -rf incomplete
 sync .
+echo "Moved the backup to $PWD/$new"
 
 printf '%s\n' snapshot-*Z.db | sort --reverse | {
     own=1 others=0

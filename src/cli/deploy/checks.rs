@@ -176,6 +176,21 @@ pub(super) fn file_calls(inventory: &Inventory, host: &Host, report: &Report) ->
     calls
 }
 
+/// Returns a warning if `root-password-file` may lock out the clients of restored or migrated data.
+pub(super) fn users(inventory: &Inventory, restores: bool) -> Option<&'static str> {
+    inventory.root_password_file.as_ref()?;
+    match restores {
+        true => Some(
+            "root-password-file also applies to the restored data. Root gets that password, and clients without a \
+             user in the backup are locked out",
+        ),
+        false => inventory.migrating().and(Some(
+            "after `kontiki migrate finish`, root has the password in root-password-file. If clients log in as root, \
+             put the source's password into that file",
+        )),
+    }
+}
+
 /// Returns a warning if another number of members would tolerate more failures, or as many with fewer hosts.
 pub(super) fn voters(count: usize) -> Option<String> {
     match count {

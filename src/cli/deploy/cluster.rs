@@ -27,6 +27,8 @@ pub(super) enum Writes {
     BeforeMigration,
     /// The cluster is the copy of a migration, and takes no writes of its own.
     Copied,
+    /// The cluster is a copy, and cannot act as root at its source. So backups fail.
+    CopiedWithoutRoot,
     /// Rejected until an operator acts, such as after an alarm.
     Rejected(String),
 }
@@ -101,6 +103,7 @@ impl<'a> Cluster<'a> {
                 return match self.read_as_client(host) {
                     // A standby passes no calls through.
                     Err(error) if !is_copy(&error) => Err(error),
+                    Ok(false) => Ok(Writes::CopiedWithoutRoot),
                     _ => Ok(Writes::Copied),
                 };
             }
@@ -118,16 +121,16 @@ impl<'a> Cluster<'a> {
             Err(error) if error.is(Unstarted::Empty) && !has_own_data(&self.migration(host)?) => {
                 Ok(Writes::BeforeMigration)
             }
-            read => read.map(|()| Writes::Commit),
+            read => read.map(|_| Writes::Commit),
         }
     }
 
     /// Makes a read that a member with `--migrate-from` passes to its source.
-    fn read_as_client(&self, host: &Host) -> Result<(), ClientError> {
+    /// Returns false if the source rejects it, because the member has no certificate of the source's root.
+    fn read_as_client(&self, host: &Host) -> Result<bool, ClientError> {
         match Client::without_retries(&url_of(host), &self.access)?.call(&health_read()) {
-            // The member has no certificate of the source's root.
-            Err(error) if error.is(AuthError::UserEmpty) => Ok(()),
-            response => Ok(response.map(drop)?),
+            Err(error) if error.is(AuthError::UserEmpty) => Ok(false),
+            response => Ok(response.map(|_| true)?),
         }
     }
 

@@ -37,6 +37,10 @@ pub(crate) enum Error {
     )]
     Follower(String, String),
     #[error(
+        "the continuous backup on {0} is stopped or not ready; see `journalctl -u kontiki-follower` there. During a migration, it may fail until `kontiki migrate finish`; otherwise --apply starts it"
+    )]
+    NoFollower(String),
+    #[error(
         "{0} has a member or its data, or a gateway that is not of this deployment; correct its address, or take it out of `clients`"
     )]
     NoClient(String),
@@ -58,7 +62,7 @@ pub(crate) enum Error {
     #[error("{0} failed ({1}):\n{2}\nFix the cause, and run the command again")]
     Script(String, ExitStatus, String),
     #[error(
-        "{0} has a member that was not deployed with {1}; check the address, or restore the cluster's certificates. If they are lost, use --replace-ca"
+        "{0} has a member that was not deployed with {1}; check the address and `cluster`, or restore the cluster's certificates. If they are lost, use --replace-ca"
     )]
     Foreign(String, PathBuf),
     #[error(

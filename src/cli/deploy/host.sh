@@ -48,6 +48,7 @@ survey() {
     if [ -e /usr/bin/kontiki ] && [ -e $etc/package ]; then echo "package $(cat $etc/package)"; fi
     if [ -d $state/data ] && [ -n "$(ls $state/data)" ]; then echo data; fi
     if systemctl --quiet is-active kontiki; then echo running; fi
+    if [ -e $units/kontiki-follower.service ]; then echo "follower $(follower_text)"; fi
     if [ -e $previous ]; then echo previous; fi
     /usr/bin/kontiki --version 2>/dev/null | sed -n 's/^kontiki /version /p; s/^Git SHA: /source-commit /p'
     if [ -e $staged/$label ]; then echo "staged $(cat $staged/$label)"; fi
@@ -195,10 +196,15 @@ remove_follower() {
     rm -f $follower_files $etc/s3-credentials.new
 }
 
-# Prints the status that the follower has reported, and then the end of its log.
+# Prints the status that a running follower has reported.
+follower_text() {
+    if systemctl --quiet is-active kontiki-follower; then systemctl show --value --property StatusText kontiki-follower; fi
+}
+
+# Starts the follower. Prints its status, and then the end of its log.
 follower_status() {
     systemctl start kontiki-follower || true
-    if systemctl --quiet is-active kontiki-follower; then systemctl show --value --property StatusText kontiki-follower; fi
+    follower_text
     journalctl --unit kontiki-follower --lines 10 --output cat
 }
 

@@ -40,8 +40,9 @@ use inventory::Inventory;
 use kontiki_node::tls::ClientFiles;
 use rounds::{converge, replace_ca, replace_cluster, rotate};
 use steps::Deployment;
-use survey::Health;
+use survey::{Health, State};
 
+use crate::backup::follow::READY_STATUS;
 use crate::terminal::output::say;
 
 #[derive(clap::Parser)]
@@ -51,7 +52,7 @@ pub(crate) struct Arguments {
     /// Apply the plan.
     #[arg(long)]
     apply: bool,
-    /// Only print the state of each host; exit with 1 unless all members are healthy.
+    /// Only print the state of each host; exit with 1 if a member, a gateway or the continuous backup is not healthy.
     #[arg(long, group = "task", conflicts_with_all = ["apply", "delete_data"])]
     status: bool,
     /// If this member does not serve, move its data aside and add it again. Separate several names with commas.
@@ -189,6 +190,9 @@ fn deploy(
     if let Some(warning) = checks::voters(deployment.inventory.members().count()) {
         say!("Warning: {warning}.");
     }
+    if let Some(warning) = checks::users(deployment.inventory, arguments.restore.is_some()) {
+        say!("Warning: {warning}.");
+    }
     if arguments.restore.is_some() || arguments.recover.is_some() {
         let has_steps = replace_cluster(deployment, arguments)?;
         if has_steps && !arguments.apply {
@@ -212,7 +216,7 @@ fn deploy(
     let writes = deployment
         .cluster
         .await_write(host.expect("an inventory has a member"))?;
-    if !matches!(writes, Writes::BeforeMigration) {
+    if !matches!(writes, Writes::BeforeMigration | Writes::CopiedWithoutRoot) {
         deployment.await_follower(patience)?;
     }
     // Last, because a repeated command would now begin again.
@@ -231,6 +235,10 @@ fn deploy(
     let outcome = match writes {
         Writes::BeforeMigration => "rejects clients and backups until `kontiki migrate start`",
         Writes::Copied => "is a copy until `kontiki migrate finish`",
+        Writes::CopiedWithoutRoot => {
+            "is a copy until `kontiki migrate finish`. Until then its backups fail, because no migrate-cert-file is \
+             root's at the source. Keep the source's own backups. Commands need --user meanwhile"
+        }
         _ => "serves",
     };
     say!("The cluster {outcome}. For etcdctl, kontiki ctl, kontiki tune and kontiki-load:");
@@ -246,8 +254,19 @@ fn print_status(deployment: &Deployment) -> Result<(), Error> {
     let mut members = states.iter().filter(|state| !state.host.retired);
     match members.find(|state| !matches!(state.health, Health::Healthy | Health::Copy)) {
         Some(state) => Err(Error::Unhealthy(state.host.name.clone())),
-        None => Ok(()),
+        None => print_follower(deployment.inventory, &states),
     }
+}
+
+fn print_follower(inventory: &Inventory, states: &[State]) -> Result<(), Error> {
+    let runs_it = |state: &&State| inventory.follower_on(state.host).is_some();
+    if let Some(State { host, report, .. }) = states.iter().find(runs_it) {
+        if report.value("follower") != Some(READY_STATUS) {
+            return Err(Error::NoFollower(host.name.clone()));
+        }
+        say!("The continuous backup runs on {}.", host.name);
+    }
+    Ok(())
 }
 
 fn print_variables(inventory: &Inventory, client: &ClientFiles) {

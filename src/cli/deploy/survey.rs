@@ -98,7 +98,7 @@ impl<'a> Deployment<'a> {
         let health = match (ssh_error, write) {
             (Some(reason), _) => Health::Unreachable(reason),
             (_, Some(Ok(Writes::Commit))) => Health::Healthy,
-            (_, Some(Ok(Writes::Copied))) => Health::Copy,
+            (_, Some(Ok(Writes::Copied | Writes::CopiedWithoutRoot))) => Health::Copy,
             (_, Some(Ok(Writes::BeforeMigration))) => {
                 Health::Unhealthy("rejects clients until `kontiki migrate start`".into())
             }

@@ -136,6 +136,36 @@ func TestMigrationIsDeployed(t *testing.T) {
 	s.holds([]string{"kept"}, h)
 }
 
+// TestMigrationWithPasswords: the source has another password for root, and accepts no certificate. Deployments warn of both,
+// and the continuous backup begins after the cut-over.
+func TestMigrationWithPasswords(t *testing.T) {
+	s := newSite(t, bootHosts(t, 1))
+	h := s.hosts[0]
+	source := "http://" + h.address + ":2479"
+	write(s.directory+"/password", "new")
+	s.more = "settings: {migrate-from: '" + source + "'}\nroot-password-file: password\n" +
+		"continuous-backup: {host: m0, archive: /var/lib/kontiki/archive}"
+	contains(t, s.once("--patience", "60"), "put the source's password into that file")
+
+	run(t, "cp", s.pki("root.pem"), h.root+"/root")
+	h.run("echo old >/root/password; systemd-run --service-type notify kontiki --cores 1 --data-dir /root/source" +
+		" --root-password-file /root/password --listen-client-urls " + source + " --advertise-client-urls " + source)
+	h.await("kontiki ctl --endpoints " + source + " --user root:old put kept kept")
+	target := " --endpoints " + endpoints(s.hosts)[0] + " --cacert /etc/kontiki/ca.crt --cert /root/root.pem --key /root/root.pem"
+	flags := target + " --from " + source + " --from-user root:old"
+	h.run("systemd-run --property Restart=on-failure kontiki migrate start" + flags)
+	h.await("kontiki ctl" + target + " --local get kept --consistency s | grep kept")
+	contains(t, s.once("--patience", "60"), "its backups fail")
+	_, err := s.try("--status")
+	contains(t, fmt.Sprint(err), "may fail until `kontiki migrate finish`")
+
+	h.await("kontiki migrate finish --yes --max-hold 1m" + flags)
+	h.await("systemctl show --property StatusText kontiki-follower | grep following")
+	contains(t, member.Must(s.try("--status")), "backup runs on m0")
+	h.await("kontiki ctl" + target + " --user root:new get kept | grep kept")
+	h.await("kontiki migrate status" + flags)
+}
+
 // addFlag restarts the member with a flag that an older deployment may have set.
 func (h *host) addFlag(flag string) {
 	h.run(`sed -i '/^ExecStart=./a\  "` + flag + `" \\' /etc/systemd/system/kontiki.service.d/deploy.conf

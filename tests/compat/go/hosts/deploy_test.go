@@ -318,6 +318,8 @@ func TestContinuousBackup(t *testing.T) {
 	s.fails("a profile [default]")
 	write(s.directory+"/keys", "[other]\naws_access_key_id = other\naws_secret_access_key = other\n[default]"+keys)
 	s.fails("is not ready", "--patience", "20")
+	_, err := s.try("--status")
+	contains(t, fmt.Sprint(err), "backup on m0 is stopped or not ready")
 	first.run("grep -q '= secret' /etc/kontiki/s3-credentials; ! grep other /etc/kontiki/s3-credentials")
 	contains(t, first.run("journalctl --unit kontiki-follower"), "the request to http://10.0.0.1:9")
 	contains(t, first.run("stat --format '%a %G' /etc/kontiki/s3-credentials"), "640 kontiki")
@@ -337,6 +339,10 @@ func TestContinuousBackup(t *testing.T) {
 	second.run("systemctl is-enabled kontiki-follower")
 	revision := member.Must(s.connect(first).Put(t.Context(), "key", "value")).Header.Revision
 	second.await(fmt.Sprintf("kontiki restore /var/lib/kontiki/archive --to-revision %d --data-dir /tmp/restored", revision))
+	contains(t, member.Must(s.try("--status")), "backup runs on m1")
+	second.run("systemctl stop kontiki-follower")
+	_, err = s.try("--status")
+	contains(t, fmt.Sprint(err), "backup on m1 is stopped")
 
 	s.apply("--remove", "--delete-data")
 	if left := second.run("find /etc -name '*kontiki*'; ls /var/lib/kontiki"); left != "archive" {

@@ -41,7 +41,7 @@ func TestInventoryAlone(t *testing.T) {
 		_, err = s.try("--restore", source)
 		contains(t, fmt.Sprint(err), reason)
 	}
-	s.once("--restore", "m1:"+backup)
+	contains(t, s.once("--restore", "m1:"+backup), "without a user in the backup are locked out")
 	s.holds([]string{"kept"}, s.hosts...)
 
 	run(t, "mv", s.pki(""), s.directory+"/lost")
