@@ -111,7 +111,7 @@ pub const EDGE_HTTP1_BODY_BYTES_MAX: u64 = 256 * KIB;
 pub const EDGE_HTTP1_LINGER_BYTES_MAX: usize = 16 * MIB as usize;
 /// Longest wait for the client to end its side after that response.
 pub const EDGE_HTTP1_LINGER_MS_MAX: u64 = 2_000;
-/// An HTTP/1.1 connection is closed if its request stalls this long, or if it is idle this long while connections are scarce.
+/// An HTTP/1.1 connection is closed if its client stalls this long, or if it is idle this long while connections are scarce.
 pub const EDGE_HTTP1_IDLE_MS_MAX: u64 = 30_000;
 /// Calls for locks and elections of one core, with those that are leaving a queue after their end.
 pub const RECIPES_MAX: usize = 65_536;

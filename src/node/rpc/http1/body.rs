@@ -85,7 +85,6 @@ pub(super) async fn collect(
             .update(|bytes| bytes + (into.booked_bytes() - before) as u64);
         progress.phase.set(Phase::Receiving);
         let frame = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await;
-        progress.phase.set(Phase::Serving);
         let Some(frame) = frame.transpose().map_err(|_| Refusal::Malformed)? else {
             return Ok(true);
         };

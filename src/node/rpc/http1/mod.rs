@@ -1,7 +1,7 @@
 //! One HTTP/1.1 connection, for people, probes and load balancers.
 //!
 //! Runs as one task on the core that accepted it, one request at a time. The library has no timers of its own; a
-//! connection whose request stalls is closed. An idle one stays, unless connections are scarce. Requests that no path
+//! connection whose client stalls is closed. An idle one stays, unless connections are scarce. Requests that no path
 //! sees, such as malformed ones, end their connection with etcd's response. After an upgrade, the connection carries one
 //! call as a WebSocket.
 
@@ -108,6 +108,14 @@ where
         }
         while timer.as_mut().poll(cx).is_ready() {
             let now = edge.clock.now();
+            if progress.phase.get() == Phase::Serving
+                && progress.count() == finished
+                && now.since(quiet_since) >= idle
+            {
+                // A late response is no stall of the client. The next turn checks whether the client has gone.
+                progress.phase.set(Phase::Calling);
+                cx.waker().wake_by_ref();
+            }
             if progress.count() != finished || progress.waits_for_server() {
                 (finished, quiet_since) = (progress.count(), now);
             }
@@ -239,8 +247,12 @@ impl Service {
         }
         let is_read = match &mut kept {
             Some(kept) => body::collect(body, kept, &self.progress).await?,
-            None => !is_waiting && body::skip(body).await,
+            None => {
+                self.progress.phase.set(Phase::Skipping);
+                !is_waiting && body::skip(body).await
+            }
         };
+        self.progress.phase.set(Phase::Serving);
         if kept.is_some()
             && gateway::find_method(head.uri.path()).is_ok_and(|method| method.may_last())
         {

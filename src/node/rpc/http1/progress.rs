@@ -29,9 +29,11 @@ pub(super) enum Phase {
     Queued,
     /// The rest of that body is awaited.
     Receiving,
-    /// Another body is skipped, or a response is made. Both have a limited time.
+    /// An unused body is read and discarded.
+    Skipping,
+    /// The server prepares or sends a response. The client may have closed its sending side.
     Serving,
-    /// A call of the gateway that may wait for ever. It ends when the client closes.
+    /// A call of the gateway that may wait for ever, or a request whose response is late. It ends when the client closes.
     Calling,
 }
 

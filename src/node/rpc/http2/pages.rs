@@ -138,7 +138,13 @@ impl PageStreams {
         let mut is_in_line = bodies().any(RequestBody::is_waiting);
         self.0.retain_mut(|page| {
             let is_new = page.body().is_some_and(RequestBody::is_new);
-            if is_new && (is_in_line || booked as u64 >= edge.connection_bytes_max(Share::Calls)) {
+            let is_behind =
+                is_new && (is_in_line || booked as u64 >= edge.connection_bytes_max(Share::Calls));
+            if is_behind || page.body().is_some_and(RequestBody::is_waiting) {
+                // The client gets no window meanwhile, so it has not stalled.
+                page.touched = edge.clock.now();
+            }
+            if is_behind {
                 return true;
             }
             let has_room = room > 0;

@@ -524,6 +524,44 @@ fn stalled_requests_end() {
     });
 }
 
+/// Goal: a client that waits for the server has not stalled. A late request ends if its client has gone.
+#[test]
+fn late_responses_arrive() {
+    run(async {
+        let config = EdgeConfig {
+            request_timeout: Duration::from_mins(10),
+            ..EdgeConfig::default()
+        };
+        let core = Core::start(config, |request| {
+            matches!(request, Request::Local(_)).then(|| Ok(Response::Status(Box::default())))
+        });
+        for request in [
+            "GET /livez HTTP/1.1\r\nHost: h\r\n\r\n",
+            "GET /livez HTTP/1.1\r\nHost: h\r\nContent-Length: 2\r\n\r\nab",
+            "POST /v3/kv/range HTTP/1.1\r\nHost: h\r\nContent-Length: 14\r\n\r\n{\"key\":\"YQ==\"}",
+        ] {
+            let mut client = Client::connect(&core);
+            client.send(request).await;
+            settle().await;
+            let mut gone = Client::connect(&core);
+            gone.send(request).await;
+            settle().await;
+            drop(gone.stream);
+            for _ in 0..3 {
+                core.clock
+                    .advance(Duration::from_millis(EDGE_HTTP1_IDLE_MS_MAX));
+                settle().await;
+            }
+            assert!(gone.server.is_finished());
+            for _ in 0..2 {
+                core.answer_oldest(Ok(Response::Range(RangeResponse::default())));
+            }
+            let page = client.response(true).await;
+            assert!(page.head.starts_with("HTTP/1.1 200 OK\r\n"), "{page:?}");
+        }
+    });
+}
+
 /// Goal: a stop of the core lets a response under way end, and closes idle connections.
 #[test]
 fn stop() {

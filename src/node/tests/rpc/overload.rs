@@ -1,11 +1,13 @@
 //! More load than the shard takes.
 
+use std::time::Duration;
+
 use kontiki_engine::shard::event::{LeaseResponse, Request, Response, WriteRequest};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
-use kontiki_node::limits::{EDGE_CONGESTED_REQUESTS, EDGE_STREAMS_MAX};
+use kontiki_node::limits::{EDGE_CONGESTED_REQUESTS, EDGE_STALL_MS_MAX, EDGE_STREAMS_MAX};
 use kontiki_node::rpc::EdgeConfig;
 
-use crate::support::{Core, call, head, run, settle};
+use crate::support::{Core, call, head, run, settle, with_time};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 
@@ -158,6 +160,53 @@ fn large_puts_wait() {
             assert_eq!(core.edge.held_bytes(), 0);
         });
     }
+}
+
+/// Goal: a JSON upload that waits behind another one of its connection has not stalled.
+#[test]
+fn queued_uploads_stay() {
+    run(async {
+        let core = congested(EdgeConfig {
+            held_bytes_max: 16 << 20,
+            request_timeout: Duration::from_mins(10),
+            ..EdgeConfig::default()
+        });
+        let large = pb::PutRequest {
+            value: vec![7; 500_000].into(),
+            ..put("flood")
+        };
+        for _ in 0..48 {
+            let (client, large) = (core.client().await.0, large.clone());
+            tokio::task::spawn_local(async move { call(&client, PUT, &large).await });
+            settle().await;
+        }
+        let (mut client, _server) = core.client().await;
+        settle().await;
+        let body = format!(r#"{{"key":"YQ==","value":"{}"}}"#, "A".repeat(800_000));
+        let uploads = [(); 2].map(|()| {
+            let head = http::Request::post("http://server/v3/kv/put");
+            let head = head.header("content-length", body.len()).body(()).unwrap();
+            let (response, mut upload) = client.send_request(head, false).unwrap();
+            upload.send_data(body.clone().into(), true).unwrap();
+            tokio::task::spawn_local(response)
+        });
+        settle().await;
+        core.clock.advance(Duration::from_millis(EDGE_STALL_MS_MAX));
+        settle().await;
+        assert!(!uploads.iter().any(|upload| upload.is_finished()));
+        with_time(&core, async {
+            while !uploads.iter().all(|upload| upload.is_finished()) {
+                if !core.unanswered.borrow().is_empty() {
+                    core.answer_oldest(Ok(Response::Put(Default::default())));
+                }
+                settle().await;
+            }
+        })
+        .await;
+        for upload in uploads {
+            assert_eq!(upload.await.unwrap().unwrap().status(), 200);
+        }
+    });
 }
 
 /// Goal: after an early response, a client can send the rest of a large request, although the stream's window is small.
