@@ -1,8 +1,11 @@
 package v2
 
 import (
+	"bytes"
+	"crypto/sha256"
 	"encoding/json"
 	"fmt"
+	"io"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -106,16 +109,36 @@ func TestManyListings(t *testing.T) {
 	}
 	before := peakMiB()
 	var readers sync.WaitGroup
-	for range 100 {
+	// Only one listing is decoded: with the race detector, decoding all of them would slow the test down.
+	digests := make([][]byte, 100)
+	for reader := range digests {
 		readers.Go(func() {
-			if r, err := try(client, m.URL(), "GET /list"); err != nil || r.status != 200 || len(r.Node.Nodes) != 2 {
-				t.Errorf("%v: %.200s", err, r.body)
+			r, err := open(client, m.URL(), "GET /list")
+			if err != nil {
+				t.Error(err)
+				return
 			}
+			defer r.Body.Close()
+			digest := sha256.New()
+			if _, err := io.Copy(digest, r.Body); err != nil || r.StatusCode != 200 {
+				t.Errorf("%s: %v", r.Status, err)
+			}
+			digests[reader] = digest.Sum(nil)
 		})
 	}
 	readers.Wait()
 	if grown := peakMiB() - before; grown > 48 {
 		t.Errorf("the member has grown by %d MiB", grown)
+	}
+	listing := expect(t, 200, m.URL(), "GET /list")
+	if len(listing.Node.Nodes) != 2 {
+		t.Fatalf("the listing is %.200s", listing.body)
+	}
+	want := sha256.Sum256([]byte(listing.body))
+	for reader, digest := range digests {
+		if !bytes.Equal(digest, want[:]) {
+			t.Fatalf("reader %d got a different listing", reader)
+		}
 	}
 }
 
