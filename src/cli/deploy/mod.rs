@@ -236,8 +236,9 @@ fn deploy(
         Writes::BeforeMigration => "rejects clients and backups until `kontiki migrate start`",
         Writes::Copied => "is a copy until `kontiki migrate finish`",
         Writes::CopiedWithoutRoot => {
-            "is a copy until `kontiki migrate finish`. Until then its backups fail, because no migrate-cert-file is \
-             root's at the source. Keep the source's own backups. Commands need --user meanwhile"
+            "is a copy until `kontiki migrate finish`. Until then its backups fail, because the members have no \
+             certificate (migrate-cert-file) that the source accepts as root. Keep the source's own backups. \
+             Commands need --user meanwhile"
         }
         _ => "serves",
     };
