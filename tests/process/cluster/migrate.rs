@@ -1,4 +1,4 @@
-//! `kontiki migrate` from one Kontiki to another. Real etcds and clients are in the second tier.
+//! `kontiki migrate` from one Kontiki to another. Real etcds and clients are in `tests/compat`.
 
 use std::fs::{self, File};
 use std::path::PathBuf;
