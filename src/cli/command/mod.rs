@@ -118,6 +118,8 @@ Example:
 /// Returns all commands. The tree has a member's flags for help and completion, but never parses them.
 pub(crate) fn tree() -> clap::Command {
     Command::command()
+        // Wrapped examples could not be copied.
+        .term_width(0)
         .args_override_self(true)
         .args(help::member_flags())
         .mut_subcommands(|command| match command.get_name() {

@@ -9,11 +9,12 @@ use rustix::process::Signal;
 use crate::cluster::group::{Group, TIME_MAX, get, put};
 
 /// Goal: whichever call of io_uring is refused, a member serves with epoll and says why. If io_uring is requested, it
-/// does not start.
+/// does not start. Old kernels and container profiles also refuse `epoll_pwait2`.
 #[test]
 fn ring_is_refused() {
     let check = |call, errno| {
         refuse(call, errno).expect("a filter");
+        refuse(libc::SYS_epoll_pwait2, errno).expect("a filter");
         let mut group = Group::prepare("refused", 1, &[]);
         group.start_missing();
         block_on(async { put(&group.client(0).await, "key", "value").await }).expect("a put");

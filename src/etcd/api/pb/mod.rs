@@ -1,8 +1,7 @@
 //! Protobuf messages of etcd's API and of our own calls, generated from `proto/` and checked in.
 //!
-//! Never edited by hand: `REWRITE=1 cargo test -p kontiki-client-tests --test generated` writes them, and a plain run
-//! compares. Below `api` nothing names these types: requests are `keyspace::request` and
-//! `shard::event`.
+//! Never edited by hand: `REWRITE=1 cargo test --test generated` in `tests/compat/clients-rust` writes them, and a
+//! plain run compares. Below `api` nothing names these types: requests are `keyspace::request` and `shard::event`.
 
 #[rustfmt::skip]
 pub mod authpb;

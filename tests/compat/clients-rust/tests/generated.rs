@@ -1,6 +1,6 @@
 //! The checked-in protobuf types are what `proto/` says.
 //!
-//! `REWRITE=1 cargo test -p kontiki-client-tests --test generated` writes them anew after a change in `proto/`; a plain run
+//! `REWRITE=1 cargo test --test generated` in this package writes them anew after a change in `proto/`; a plain run
 //! compares. No outside compiler is needed.
 
 use std::path::Path;
