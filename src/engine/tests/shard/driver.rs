@@ -83,6 +83,8 @@ pub(crate) struct Driver {
     recycled: usize,
     /// Whether the disk completes no writes of the log.
     pub(crate) disk_hangs: bool,
+    /// Follower for which it completes no reads of the log.
+    pub(crate) reads_hang_for: Option<MemberId>,
     /// Whether it prepares no segments.
     pub(crate) prepares_nothing: bool,
     /// Duration of a sync of the log.
@@ -270,6 +272,7 @@ impl Driver {
             space: true,
             recycled: 0,
             disk_hangs: false,
+            reads_hang_for: None,
             prepares_nothing: false,
             sync_takes: Duration::ZERO,
             sync_ends: None,
@@ -402,7 +405,9 @@ impl Driver {
             self.hand_in(Event::KnownMembersStored(known));
             return true;
         }
-        if let Some(read) = self.effects.log_reads.pop() {
+        let mut reads = self.effects.log_reads.iter();
+        if let Some(last) = reads.rposition(|read| Some(read.to) != self.reads_hang_for) {
+            let read = self.effects.log_reads.remove(last);
             self.log_reads += 1;
             let file = self.disk.segments.get(&read.location.segment);
             let file = file.map_or(&[][..], Vec::as_slice);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_engine::base::{Incarnation, Index, MemberId, limits};
-use kontiki_engine::raft::{Outage, Role};
+use kontiki_engine::raft::{Body, Outage, Role};
 use kontiki_engine::shard::Settings;
 use kontiki_engine::shard::checkpoints::CheckpointLimits;
 use kontiki_engine::shard::event::{
@@ -17,6 +17,7 @@ use crate::driver::{Disk, Driver, PATIENCE, put, settings};
 use crate::never_true;
 
 /// Members of a group, and those that are cut off from all others.
+#[derive(Default)]
 pub(crate) struct Group {
     pub(crate) members: BTreeMap<MemberId, Driver>,
     pub(crate) cut_off: BTreeSet<MemberId>,
@@ -426,6 +427,35 @@ fn late_follower_catches_up() {
         assert_eq!(group.contents(late).len(), 300);
         group.assert_same();
     }
+}
+
+/// Goal: an append that has waited for a read of the log carries the current commit index, because it may replace a commit
+/// notice.
+#[test]
+fn append_from_the_log_has_the_current_commit_index() {
+    let mut group = Group::start(3, 0);
+    let (leader, late) = (group.leader(), group.followers()[0]);
+    group.cut_off.insert(late);
+    for key in ["a", "b", "c"] {
+        group.call(leader, put(key, "v")).expect("written");
+    }
+    group.cut_off.clear();
+    group.member(leader).reads_hang_for = Some(late);
+    group.run(Duration::from_secs(1));
+    assert!(!group.member(leader).effects.log_reads.is_empty());
+    group.call(leader, put("d", "v")).expect("written");
+
+    group.member(leader).reads_hang_for = None;
+    let mut commits = BTreeSet::new();
+    group.settle_and_see(|to, message| {
+        if let PeerMessage::Raft { message, .. } = message
+            && let Body::Append(append) = &message.body
+            && to == late
+        {
+            commits.insert(append.commit);
+        }
+    });
+    assert_eq!(commits, [group.member(leader).shard.raft().commit()].into());
 }
 
 /// Goal: a leader keeps entries in memory for a follower that lags. Its successor has kept only the newest committed ones,

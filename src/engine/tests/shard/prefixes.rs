@@ -1,67 +1,38 @@
-//! The root shard and a prefix shard of a lone member, with the mail between them under control.
+//! The root shard and a prefix shard, with the mail between them under control.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kontiki_engine::base::limits::ENDED_LEASES_MAX;
-use kontiki_engine::base::{LeaseId, ShardId};
+use kontiki_engine::base::{LeaseId, MemberId, ShardId};
 use kontiki_engine::keyspace::auth::{AuthError, Change};
 use kontiki_engine::keyspace::request::{KeyspaceError, PutRequest};
 use kontiki_engine::shard::event::{
-    Event, LeaseRequest, LocalRequest, Refusal, Request, Response, Ticket,
+    Event, LeaseRequest, LocalRequest, MembershipRequest, Refusal, Request, Response, Ticket,
 };
 use kontiki_engine::shard::{Prefixes, Settings};
 
 use crate::auth::signed;
 use crate::driver::{Disk, Driver, put, settings};
+use crate::group::{Group, settings_of};
+use crate::members::add;
 
 const ROOT: usize = 0;
 const PREFIX: usize = 1;
 /// Core in the tickets of the shards.
 const SHARD_CORE: u32 = 1;
 
+/// Both shards of a lone member.
 struct Pair([Driver; 2]);
 
 impl Pair {
     fn new() -> Pair {
-        let prefixes = Prefixes::new(vec!["p".into()]).expect("valid");
-        Pair([0, 1].map(|shard| {
-            Driver::start(
-                Disk::default(),
-                Settings {
-                    shard: ShardId(shard),
-                    prefixes: prefixes.clone(),
-                    ..settings()
-                },
-            )
-        }))
+        Pair([0, 1].map(|shard| Driver::start(Disk::default(), of_shard(shard, settings()))))
     }
 
-    /// Delivers mail until there is none.
     fn exchange(&mut self) {
-        while self.deliver(ROOT, PREFIX) | self.deliver(PREFIX, ROOT) {}
-    }
-
-    fn deliver(&mut self, from: usize, to: usize) -> bool {
-        let [from, to] = self.0.get_disjoint_mut([from, to]).expect("two shards");
-        from.settle();
-        let answers: Vec<_> = from
-            .answers
-            .extract_if(.., |answer| answer.ticket.core == SHARD_CORE)
-            .collect();
-        let has_mail = !(answers.is_empty() && from.effects.questions.is_empty());
-        for answer in answers {
-            to.hand_in(Event::Answered(answer));
-        }
-        for question in from.effects.questions.drain(..) {
-            let ticket = Ticket {
-                core: SHARD_CORE,
-                connection: 0,
-                generation: 0,
-                request: question.number,
-            };
-            to.hand_in(Event::Requests(&mut vec![question.with_ticket(ticket)]));
-        }
-        has_mail
+        let [root, prefix] = &mut self.0;
+        exchange(root, prefix);
     }
 
     fn call(&mut self, shard: usize, request: impl Into<Request>) -> Result<Response, Refusal> {
@@ -99,6 +70,76 @@ impl Pair {
         self.call(PREFIX, leased(key, id))
             .expect("the lease exists");
     }
+}
+
+/// Groups of both shards.
+#[derive(Default)]
+struct Groups {
+    root: Group,
+    prefix: Group,
+}
+
+impl Groups {
+    /// Starts a member with an empty directory. Without founders, it joins.
+    fn start(&mut self, id: u64, founders: u64) {
+        for (shard, group) in [(0, &mut self.root), (1, &mut self.prefix)] {
+            let settings = of_shard(shard, settings_of(id, founders, 1 << 20));
+            let mut driver = Driver::recover(Disk::default(), settings);
+            driver.may_end = true;
+            group.members.insert(MemberId(id), driver);
+        }
+    }
+
+    fn run(&mut self, span: Duration) {
+        let tick = Duration::from_millis(100);
+        for _ in 0..span.as_millis() / tick.as_millis() {
+            self.root.run(tick);
+            self.prefix.run(tick);
+            for (&id, root) in &mut self.root.members {
+                exchange(root, self.prefix.member(id));
+            }
+        }
+    }
+
+    fn prefix_voters(&self) -> &BTreeSet<MemberId> {
+        let leader = &self.prefix.members[&self.prefix.leader()];
+        &leader.shard.raft().membership().voters
+    }
+}
+
+fn of_shard(shard: u32, settings: Settings) -> Settings {
+    Settings {
+        shard: ShardId(shard),
+        prefixes: Prefixes::new(vec!["p".into()]).expect("valid"),
+        ..settings
+    }
+}
+
+/// Delivers mail between the shards of a member until there is none.
+fn exchange(root: &mut Driver, prefix: &mut Driver) {
+    while deliver(root, prefix) | deliver(prefix, root) {}
+}
+
+fn deliver(from: &mut Driver, to: &mut Driver) -> bool {
+    from.settle();
+    let answers: Vec<_> = from
+        .answers
+        .extract_if(.., |answer| answer.ticket.core == SHARD_CORE)
+        .collect();
+    let has_mail = !(answers.is_empty() && from.effects.questions.is_empty());
+    for answer in answers {
+        to.hand_in(Event::Answered(answer));
+    }
+    for question in from.effects.questions.drain(..) {
+        let ticket = Ticket {
+            core: SHARD_CORE,
+            connection: 0,
+            generation: 0,
+            request: question.number,
+        };
+        to.hand_in(Event::Requests(&mut vec![question.with_ticket(ticket)]));
+    }
+    has_mail
 }
 
 fn grant(id: i64) -> Request {
@@ -235,4 +276,29 @@ fn the_root_shard_loses_entries() {
         .expect("authentication is off");
     pair.0[ROOT].disk = before;
     assert_eq!(Pair(pair.0.map(Driver::crash)).keys(), ["p"]);
+}
+
+/// Goal: one of three voters leaves a prefix shard only after its successor has a vote there, also if the successor is down.
+/// Two voters could not rebuild each other.
+#[test]
+fn voter_stays_until_its_successor_votes() {
+    let span = Duration::from_secs(10);
+    let mut groups = Groups::default();
+    for id in 1..=3 {
+        groups.start(id, 3);
+    }
+    groups.run(span);
+    let mut voters = groups.prefix_voters().clone();
+    let (leader, leaving) = (groups.root.leader(), groups.root.followers()[0]);
+    for change in [add(4, false), MembershipRequest::Remove(leaving)] {
+        groups.root.ask(leader, change.into());
+        groups.run(span);
+    }
+    assert_eq!(groups.prefix_voters(), &voters);
+
+    groups.start(4, 0);
+    groups.run(span);
+    voters.remove(&leaving);
+    voters.insert(MemberId(4));
+    assert_eq!(groups.prefix_voters(), &voters);
 }
