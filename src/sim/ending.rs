@@ -109,3 +109,42 @@ impl Cluster {
         members.map(|member| member_number(member.id)).collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use kontiki_engine::base::LeaseId;
+    use kontiki_engine::shard::event::LeaseRequest;
+
+    use super::*;
+    use crate::cluster::{DRAIN_TIME, Next};
+
+    /// Goal: no lease expires in the last moments of a run, when its entry might not reach all members any more.
+    #[test]
+    fn no_lease_expires_at_the_end() {
+        let id = LeaseId(1);
+        let has_lease = |cluster: &Cluster| {
+            let mut processes = cluster.members.iter().flat_map(|member| &member.process);
+            processes.all(|process| process.shard.keyspace().committed_leases().contains(&id))
+        };
+        let [mut control, mut cluster] = [(); 2].map(|()| {
+            let mut cluster = Cluster::scripted(3);
+            cluster.run_for(Duration::from_secs(10));
+            cluster.plan_in(Duration::ZERO, Next::Watchers);
+            let grant = LeaseRequest::Grant {
+                id,
+                ttl_seconds: 10,
+            };
+            assert_eq!(cluster.ask(0, grant.into(), "grant", true), Ok(()));
+            cluster.run_until(has_lease);
+            cluster
+        });
+        control.run_until(|cluster| !has_lease(cluster));
+        let until_drain = control.now.since(cluster.now) - DRAIN_TIME / 2;
+        let until_quiet = until_drain - 3 * cluster.conditions.patience;
+        assert_eq!(cluster.run_to_end(until_quiet), Ok(()));
+        assert!(cluster.now > control.now);
+        assert!(has_lease(&cluster));
+    }
+}

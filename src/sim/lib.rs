@@ -37,6 +37,8 @@ mod recovery;
 pub mod report;
 pub mod runbooks;
 mod schedule;
+#[cfg(test)]
+mod scripted;
 mod sessions;
 mod shards;
 mod siblings;

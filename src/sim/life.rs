@@ -272,10 +272,11 @@ impl Cluster {
 
 #[cfg(test)]
 mod tests {
-    use kontiki_engine::base::Index;
     use kontiki_engine::base::planted::Planted;
+    use kontiki_engine::base::{Incarnation, Index};
 
     use super::super::Options;
+    use super::super::disk::Damage;
     use super::super::runbooks::Runbook;
     use super::*;
 
@@ -289,6 +290,43 @@ mod tests {
         let member = &cluster.members[0];
         assert!(member.process.is_some());
         assert_eq!(member.undisturbed_since, member.clock.read(slow_until));
+    }
+
+    /// Goal: damage that an own checkpoint covers is remembered after a start, because a later start may find it.
+    #[test]
+    fn covered_damage_is_remembered() {
+        let mut cluster = Cluster::scripted(1);
+        cluster.plan_in(Duration::ZERO, Next::Burst);
+        // A checkpoint may end with its segment, and a damaged page may lie behind the checkpoint.
+        let is_remembered = (1..=20).any(|count| {
+            cluster.run_until(|cluster| cluster.statistics.checkpoints >= count);
+            let before = cluster.members[0].clock.read(cluster.now);
+            cluster.run_for(Duration::from_millis(200));
+            let (now, dice) = (cluster.now, &mut cluster.dice);
+            let mut copy = Member::new(0, 1, &cluster.conditions, dice, now);
+            copy.disk = cluster.members[0].disk.clone();
+            copy.disk.spoil(Damage::Flip, before, dice)
+                && copy.start(now, 1, Planted::NOTHING, false).is_ok()
+                && copy.disk.is_damaged()
+        });
+        assert!(is_remembered);
+    }
+
+    /// Goal: a member on its own directory may exit only if most peers have met an emptied directory instead. It is restarted.
+    #[test]
+    fn rejected_by_mistaken_peers() {
+        for (peers, may_exit) in [(1, false), (2, true)] {
+            let mut cluster = Cluster::scripted(3);
+            for peer in &mut cluster.members[1..=peers] {
+                peer.known
+                    .incarnations
+                    .insert(member_id(0), Incarnation(99));
+            }
+            cluster.start(0).expect("an empty disk");
+            let verdict = cluster.ended(0, EndReason::OtherDirectory);
+            assert_eq!(verdict.is_ok(), may_exit, "{verdict:?}");
+            assert_eq!(cluster.statistics.crashes, u64::from(may_exit));
+        }
     }
 
     /// Goal: a restored member without its checkpoint never begins as an empty one, with or without a record. It stops if

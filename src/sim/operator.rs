@@ -457,3 +457,29 @@ impl Cluster {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: with several shards, a removal that has timed out still counts, so a second removal cannot leave two voters.
+    #[test]
+    fn timed_out_removal_counts() {
+        let removes_again = |error| {
+            let mut cluster = Cluster::scripted(4);
+            cluster.options.shards = 3;
+            let group = [0, 1, 2, 3].map(introduction);
+            let ticket = Ticket {
+                core: OPERATOR_CORE,
+                connection: 0,
+                generation: 0,
+                request: cluster.operator.next,
+            };
+            assert!(cluster.order_step(0, &group, Step::Remove));
+            assert_eq!(cluster.obeyed(0, &Answer::refused(ticket, error)), Ok(()));
+            (0..1_000).any(|_| matches!(cluster.choose_step(&group), Some(Step::Remove)))
+        };
+        assert!(removes_again(Refusal::TooManyRequests));
+        assert!(!removes_again(Refusal::TimedOut));
+    }
+}

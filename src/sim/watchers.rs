@@ -648,3 +648,25 @@ fn start(dice: &mut Dice, floor: i64, model: &Model) -> i64 {
         _ => oldest + dice.below((newest - oldest + 1) as u64) as i64,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: a client whose pause would outlast the run still reads all its events.
+    #[test]
+    fn pauses_end_before_the_run() {
+        let mut cluster = Cluster::scripted(1);
+        cluster.run_for(Duration::from_secs(1));
+        cluster.watchers.clients[0].watched = Watched::new(cluster.everything.clone(), false, 0);
+        cluster.open_watch(0, 0);
+        cluster.run_for(Duration::from_secs(1));
+        cluster.watchers.clients[0].slow_until = cluster.now.after(Duration::from_mins(1));
+        cluster.plan_in(Duration::ZERO, Next::Burst);
+        cluster.run_until(|cluster| cluster.history.model().revision() > 1);
+        // The other clients connect in the quiet phase, in which no random action ends the pause.
+        cluster.plan_in(Duration::from_millis(1), Next::Watchers);
+        assert_eq!(cluster.run_to_end(Duration::ZERO), Ok(()));
+        assert!(cluster.statistics.watch_events > 0);
+    }
+}

@@ -239,3 +239,34 @@ fn member_trap(member: &Member) -> Option<Trap> {
         .trap
         .filter(|trap| trap.writing && trap.effects_left == 0)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::CheckpointWrite::{Block, File};
+    use super::*;
+    use crate::member::Process;
+
+    fn process(cluster: &Cluster) -> &Process {
+        cluster.members[0].process.as_ref().expect("it runs")
+    }
+
+    fn writes(cluster: &Cluster) -> Vec<&CheckpointWrite> {
+        process(cluster).checkpoint_writes.iter().collect()
+    }
+
+    /// Goal: the last block of a checkpoint is written before its sync ends, although a pause during a hang of the disk
+    /// postpones the block twice and the sync once.
+    #[test]
+    fn checkpoint_writes_end_in_order() {
+        let mut cluster = Cluster::scripted(1);
+        cluster.run_for(Duration::from_secs(1));
+        cluster.plan_in(Duration::ZERO, Next::Burst);
+        cluster.run_until(|cluster| matches!(writes(cluster)[..], [Block, File(_)]));
+        let sync_ends = process(&cluster).checkpoints_until;
+        cluster.members[0].faults.hangs_until = sync_ends.after(Duration::from_secs(1));
+        cluster.run_until(|cluster| cluster.schedule.next_time() == Some(sync_ends));
+        cluster.members[0].paused_until = sync_ends.after(Duration::from_secs(2));
+        cluster.run_until(|cluster| writes(cluster).len() < 2);
+        assert!(matches!(writes(&cluster)[..], [File(_)]));
+    }
+}

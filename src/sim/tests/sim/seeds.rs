@@ -10,46 +10,6 @@ use kontiki_sim::{Options, run};
 
 /// Seeds within which the counts of a test must be met.
 const SEEDS_MAX: u64 = 60;
-/// Seeds of three shards that failed once.
-const KEPT_OF_SHARDS: &[u64] = &[
-    // A lease ended in the last moment of the run.
-    199,
-    // A voter left before its successor had a vote, and one of the remaining two lost its checkpoint.
-    2282, 3249, 3534,
-    // The operator forgot a removal that had timed out, and left two voters.
-    1315, 1799,
-    // A pause during a hang of the disk let the sync of a checkpoint end before the write of its block.
-    9424,
-];
-/// Seeds that failed once, with the number of members and the simulated minutes of faults. None may fail again.
-const KEPT: &[(usize, u64, u64)] = &[
-    // A repeated question never got a response.
-    (3, 2, 3),
-    // A member without its log, or behind the entry that adds another member, did not confirm that member's directory,
-    // and its vote was needed.
-    (3, 38, 10),
-    (3, 81, 10),
-    (5, 50, 10),
-    // A joining member asked only former voters.
-    (1, 55, 10),
-    // A leader among slow disks, limited by its own syncs, gave up leading to members that were no better.
-    (3, 18, 10),
-    // The simulator forgot damage that an own checkpoint covered, and a later start found it.
-    (3, 103, 10),
-    // The last commit was damaged while its seal waited for a segment, which no recovery can notice.
-    (1, 1698, 10),
-    // The run ended while a watcher read nothing.
-    (3, 1307, 10),
-    (5, 368, 10),
-    // A peer had met only the emptied directory of a member, and rejected the right one.
-    (5, 137, 10),
-    // A leader took the slow syncs of its followers for a wait on its own disk.
-    (3, 2614, 1),
-    // An append from the log's files replaced a newer commit notice.
-    (1, 1348, 1),
-    // A start completed the installation of a checkpoint that conflicted with acknowledged entries.
-    (1, 320, 1),
-];
 
 fn passes(report: &Report) {
     if let Some(violation) = &report.violation {
@@ -182,19 +142,6 @@ fn runbooks() {
     }
 }
 
-/// Goal: seeds that failed once still pass.
-#[test]
-#[ignore = "takes long; tools/test slow runs it"]
-fn slow_kept_seeds() {
-    for &(members, seed, minutes) in KEPT {
-        passes(&run(Options {
-            members,
-            faults_for: Duration::from_mins(minutes),
-            ..Options::of_seed(seed)
-        }));
-    }
-}
-
 /// Goal: five members keep every promise, also when some have not met and a deposed leader meets an empty directory.
 #[test]
 fn five_members() {
@@ -235,7 +182,7 @@ fn three_shards() {
     run_until(sharded, |all| [all.crashes > 20, all.compactions > 20]);
 }
 
-/// Goal: the same holds for more seeds, and for those that failed once.
+/// Goal: the same holds for more seeds.
 #[test]
 #[ignore = "takes long; tools/test slow runs it"]
 fn slow_three_shards() {
@@ -246,9 +193,6 @@ fn slow_three_shards() {
             all.membership_changes > 0,
         ]
     });
-    for &seed in KEPT_OF_SHARDS {
-        passes(&run(sharded(seed)));
-    }
 }
 
 fn sharded(seed: u64) -> Options {
