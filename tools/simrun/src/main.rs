@@ -9,11 +9,11 @@
 //! A seed that fails says what was not kept, shows the end of its trace, and how to run it again; the exit
 //! code is 1 then. With planted defects it is the other way round: the exit code is 1 when too few seeds fail.
 
+mod shape;
 mod survey;
 
 use std::ops::Range;
 use std::panic;
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -26,7 +26,7 @@ use kontiki_sim::report::{Report, Statistics};
 use kontiki_sim::trace::Keep;
 use kontiki_sim::{Options, run};
 
-use self::survey::{Survey, keep};
+use self::survey::{SEEDS_MAX, Survey};
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
@@ -34,9 +34,9 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 /// Simulates clusters under faults, each from one seed.
 #[derive(Parser, Debug)]
 struct Arguments {
-    /// The seeds, as FROM..TO; TO is not run.
-    #[arg(long, default_value = "1..101", value_parser = parse_seeds)]
-    seeds: Range<u64>,
+    /// The seeds, as FROM..TO; TO is not run. By default 1..101, or, with a planted defect, 1..1001.
+    #[arg(long, value_parser = parse_seeds)]
+    seeds: Option<Range<u64>>,
     /// Members of each cluster; one, or, with a planted defect, as many as that takes to be seen.
     #[arg(long)]
     members: Option<usize>,
@@ -46,12 +46,12 @@ struct Arguments {
     /// Adds clients of the v2 API.
     #[arg(long)]
     v2: bool,
-    /// Seeds that run at the same time, each on its own thread.
+    /// Seeds, or planted defects, that run at the same time, each on its own thread.
     #[arg(long, default_value_t = 1)]
     jobs: usize,
-    /// Simulated minutes with faults.
-    #[arg(long, default_value_t = 10)]
-    minutes: u64,
+    /// Simulated minutes with faults; ten, or, with a planted defect, as many as suit it.
+    #[arg(long)]
+    minutes: Option<u64>,
     /// Runs this one seed and prints every line of its trace.
     #[arg(long)]
     trace: Option<u64>,
@@ -62,9 +62,6 @@ struct Arguments {
     /// Seeds that must find a planted defect; no more are run.
     #[arg(long, default_value_t = 3)]
     found_by: usize,
-    /// Writes these seeds, with what they have found and when, to a file: tab-separated, a line each.
-    #[arg(long)]
-    keep: Option<PathBuf>,
     /// No seed with a planted defect begins after so many seconds of real time.
     #[arg(long, default_value_t = 3_600)]
     seconds_max: u64,
@@ -155,21 +152,25 @@ fn plant(defect: Defect) -> Result<Planted, String> {
 }
 
 impl Arguments {
+    fn minutes(&self) -> u64 {
+        self.minutes.unwrap_or(10)
+    }
+
     fn options(&self, seed: u64, keep: Keep) -> Options {
         Options {
             members: self.members.unwrap_or(1),
             shards: self.shards.into(),
             has_v2: self.v2,
-            faults_for: Duration::from_mins(self.minutes),
+            faults_for: Duration::from_mins(self.minutes()),
             keep,
             ..Options::of_seed(seed)
         }
     }
 
     fn options_with(&self, defect: Defect, planted: Planted, seed: u64, keep: Keep) -> Options {
-        let enough = if defect.needs_peers() { PEERS } else { 1 };
         Options {
-            members: self.members.unwrap_or(enough),
+            members: self.members.unwrap_or(shape::members(defect)),
+            faults_for: Duration::from_mins(self.minutes.unwrap_or(shape::minutes(defect))),
             planted,
             ..self.options(seed, keep)
         }
@@ -215,7 +216,7 @@ fn healthy(arguments: &Arguments) -> ExitCode {
     let processor = processor_time().saturating_sub(begun.1);
     findings.print(took, processor, arguments);
     let counts =
-        findings.seeds >= 100 && arguments.minutes >= 10 && arguments.members >= Some(PEERS);
+        findings.seeds >= 100 && arguments.minutes() >= 10 && arguments.members >= Some(PEERS);
     let eventful = !counts || findings.are_eventful();
     if findings.failed.is_empty() && eventful {
         ExitCode::SUCCESS
@@ -243,9 +244,9 @@ fn with_defects(arguments: &Arguments, planted: Vec<(Defect, Planted)>) -> ExitC
     }
     let begun = wall_clock();
     let seconds_max = Duration::from_secs(arguments.seconds_max);
-    let rows = Survey {
+    let found = Survey {
         defects: planted.iter().map(|&(defect, _)| defect).collect(),
-        seeds: arguments.seeds.clone(),
+        seeds: arguments.seeds.clone().unwrap_or(1..SEEDS_MAX + 1),
         found_by: arguments.found_by,
         jobs: arguments.jobs,
         options: &|defect, seed| {
@@ -255,25 +256,13 @@ fn with_defects(arguments: &Arguments, planted: Vec<(Defect, Planted)>) -> ExitC
         is_over: &|| wall_clock().duration_since(begun) > seconds_max,
     }
     .run();
-    let missed = rows
-        .iter()
-        .filter(|row| !row.is_found_by(arguments.found_by));
-    let missed = missed.count();
     println!(
-        "{} of {} defects found by {} seeds, in {:.0} s",
-        rows.len() - missed,
-        rows.len(),
+        "{found} of {} defects found by {} seeds, in {:.0} s",
+        planted.len(),
         arguments.found_by,
         wall_clock().duration_since(begun).as_secs_f64(),
     );
-    let kept = arguments
-        .keep
-        .as_deref()
-        .map_or(Ok(()), |path| keep(&rows, path));
-    if let Err(error) = &kept {
-        eprintln!("the seeds were not kept: {error}");
-    }
-    if missed == 0 && kept.is_ok() {
+    if found == planted.len() {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE
@@ -311,14 +300,15 @@ fn wall_clock() -> Instant {
 
 /// Runs all seeds.
 fn sweep(arguments: &Arguments, options: &(dyn Fn(u64) -> Options + Sync)) -> Findings {
-    let next = AtomicU64::new(arguments.seeds.start);
+    let seeds = arguments.seeds.clone().unwrap_or(1..101);
+    let next = AtomicU64::new(seeds.start);
     let findings = Mutex::new(Findings::default());
     thread::scope(|scope| {
         for _ in 0..arguments.jobs.max(1) {
             scope.spawn(|| {
                 loop {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed >= arguments.seeds.end {
+                    if seed >= seeds.end {
                         return;
                     }
                     let report = run(options(seed));
@@ -372,7 +362,7 @@ impl Findings {
                 "again: cargo run --profile sim -p simrun -- --members {} --shards {} --minutes {}{} --trace {}",
                 arguments.members.unwrap_or(1),
                 arguments.shards,
-                arguments.minutes,
+                arguments.minutes(),
                 if arguments.v2 { " --v2" } else { "" },
                 report.seed
             );

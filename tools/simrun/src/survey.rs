@@ -1,19 +1,23 @@
 //! Seeds that find each planted defect, with the time and the broken promise.
 //!
-//! Every defect runs over the seeds in their order until enough have found it. The result does not depend on the number
-//! of threads.
+//! Every defect runs over the seeds in their order until enough have found it. Each find has a control: the same run without
+//! the defect, which must pass. A thread takes one defect at a time, so only the order of the rows depends on the threads.
 
-use std::fmt::Write as _;
+use std::collections::BTreeSet;
 use std::ops::Range;
-use std::path::Path;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
+use std::thread;
 use std::time::Duration;
-use std::{fs, io, thread};
 
-use kontiki_engine::base::planted::Defect;
-use kontiki_sim::checker::Promise;
+use kontiki_engine::base::planted::{Defect, Planted};
+use kontiki_sim::checker::{Promise, Verdict};
 use kontiki_sim::{Options, run};
+
+use crate::shape;
+
+/// Last seed of a search by default. About one seed in a hundred finds the rarest defect.
+pub(crate) const SEEDS_MAX: u64 = 1_000;
 
 /// Settings of a survey.
 pub(crate) struct Survey<'a> {
@@ -41,48 +45,38 @@ struct Found {
 
 /// Result of one defect.
 #[derive(Debug)]
-pub(crate) struct Row {
+struct Row {
     defect: Defect,
     members: usize,
     faults_for: Duration,
     /// In the order of seeds, no more than were asked for.
     found: Vec<Found>,
-    /// Seeds up to the last that was needed.
+    /// Number of seeds that were run.
     tried: u64,
 }
 
-impl Survey<'_> {
-    /// One row per defect, printed as soon as it is known.
-    pub(crate) fn run(&self) -> Vec<Row> {
-        println!("{HEAD}");
-        let row = |&defect: &Defect| {
-            let row = self.look_for(defect);
-            println!("{}", row.line());
-            row
-        };
-        self.defects.iter().map(row).collect()
-    }
+/// Controls that have passed, by members, duration of the faults and seed. Defects share them.
+#[derive(Default)]
+struct Controls(Mutex<BTreeSet<(usize, Duration, u64)>>);
 
-    fn look_for(&self, defect: Defect) -> Row {
-        let next = AtomicU64::new(self.seeds.start);
-        let enough = AtomicUsize::new(0);
-        let found = Mutex::new(Vec::new());
+impl Survey<'_> {
+    /// Prints one row per defect as soon as it is known. Returns the number of defects that enough seeds have found.
+    pub(crate) fn run(&self) -> usize {
+        println!("{HEAD}");
+        let (next, found) = (AtomicUsize::new(0), AtomicUsize::new(0));
+        let controls = Controls::default();
         let work = || {
-            while enough.load(Ordering::Relaxed) < self.found_by && !(self.is_over)() {
-                let seed = next.fetch_add(1, Ordering::Relaxed);
-                if seed >= self.seeds.end {
-                    return;
-                }
-                let report = run((self.options)(defect, seed));
-                if let Some(violation) = report.violation {
-                    enough.fetch_add(1, Ordering::Relaxed);
-                    let one = Found {
-                        seed,
-                        after: Duration::from_nanos(report.statistics.simulated_nanos),
-                        promise: violation.promise,
-                    };
-                    let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);
-                    found.push(one);
+            while let Some(&defect) = self.defects.get(next.fetch_add(1, Ordering::Relaxed)) {
+                let row = self.look_for(defect, &controls);
+                println!("{}", row.line());
+                if row.found.len() == self.found_by {
+                    found.fetch_add(1, Ordering::Relaxed);
+                } else {
+                    eprintln!(
+                        "{defect:?}: found by {} of {} seeds",
+                        row.found.len(),
+                        row.tried
+                    );
                 }
             }
         };
@@ -91,80 +85,78 @@ impl Survey<'_> {
                 scope.spawn(work);
             }
         });
-        // Every seed before one that was begun has ended, so the first ones are among these.
-        let mut found = found.into_inner().unwrap_or_else(PoisonError::into_inner);
-        found.sort_by_key(|found: &Found| found.seed);
-        found.truncate(self.found_by);
-        let begun = next.into_inner().min(self.seeds.end);
-        let last = match found.last() {
-            Some(last) if found.len() == self.found_by => last.seed + 1,
-            _ => begun,
-        };
-        let options = (self.options)(defect, self.seeds.start);
-        Row {
+        found.into_inner()
+    }
+
+    fn look_for(&self, defect: Defect, controls: &Controls) -> Row {
+        let first = (self.options)(defect, self.seeds.start);
+        let mut row = Row {
             defect,
-            members: options.members,
-            faults_for: options.faults_for,
-            found,
-            tried: last - self.seeds.start,
+            members: first.members,
+            faults_for: first.faults_for,
+            found: Vec::new(),
+            tried: 0,
+        };
+        for seed in self.seeds.clone() {
+            if row.found.len() == self.found_by || (self.is_over)() {
+                break;
+            }
+            let options = (self.options)(defect, seed);
+            if !shape::suits(defect, &options.conditions()) {
+                continue;
+            }
+            row.tried += 1;
+            let report = run(options);
+            let Some(violation) = report.violation else {
+                continue;
+            };
+            if let Err(violation) = controls.check(options) {
+                eprintln!("{defect:?}: seed {seed} also fails without the defect: {violation}");
+                break;
+            }
+            row.found.push(Found {
+                seed,
+                after: Duration::from_nanos(report.statistics.simulated_nanos),
+                promise: violation.promise,
+            });
         }
+        row
     }
 }
 
-const HEAD: &str = "| defect | members | found by seeds | of | simulated time to find | by |\n|---|---|---|---|---|---|";
+impl Controls {
+    /// Repeats a run without its defect, unless that has passed before.
+    fn check(&self, options: Options) -> Verdict {
+        let passed = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let key = (options.members, options.faults_for, options.seed);
+        if !passed().contains(&key) {
+            let planted = Planted::NOTHING;
+            if let Some(violation) = run(Options { planted, ..options }).violation {
+                return Err(violation);
+            }
+            passed().insert(key);
+        }
+        Ok(())
+    }
+}
+
+const HEAD: &str = "| defect | members | minutes | found by seeds | of | simulated time to find | by |\n|---|---|---|---|---|---|---|";
 
 impl Row {
-    /// Whether so many seeds found it.
-    pub(crate) fn is_found_by(&self, count: usize) -> bool {
-        self.found.len() >= count
-    }
-
     fn line(&self) -> String {
         let each = |text: &dyn Fn(&Found) -> String| {
             let texts: Vec<String> = self.found.iter().map(text).collect();
             texts.join(", ")
         };
         format!(
-            "| `{:?}` | {} | {} | {} | {} | {} |",
+            "| `{:?}` | {} | {} | {} | {} | {} | {} |",
             self.defect,
             self.members,
+            self.faults_for.as_secs() / 60,
             each(&|found| found.seed.to_string()),
             self.tried,
             each(&|found| format!("{:.0} s", found.after.as_secs_f64().ceil())),
             each(&|found| format!("{:?}", found.promise)),
         )
     }
-}
-
-/// Writes every seed that found a defect, the soonest first, for the test that they still do. The lines of other defects
-/// stay, so each defect can have the members and minutes that find it soonest.
-pub(crate) fn keep(rows: &[Row], path: &Path) -> io::Result<()> {
-    let mut text = String::from("defect\tmembers\tminutes\tseed\tsimulated_ms\tpromise\n");
-    let before = fs::read_to_string(path).unwrap_or_default();
-    for defect in Defect::ALL {
-        let Some(row) = rows.iter().find(|row| row.defect == *defect) else {
-            let name = format!("{defect:?}\t");
-            text.extend(
-                before
-                    .split_inclusive('\n')
-                    .filter(|line| line.starts_with(&name)),
-            );
-            continue;
-        };
-        let mut found = row.found.clone();
-        found.sort_by_key(|found| found.after);
-        for found in found {
-            let _ = writeln!(
-                text,
-                "{:?}\t{}\t{}\t{}\t{}\t{:?}",
-                row.defect,
-                row.members,
-                row.faults_for.as_secs() / 60,
-                found.seed,
-                found.after.as_millis(),
-                found.promise,
-            );
-        }
-    }
-    fs::write(path, text)
 }

@@ -1,0 +1,47 @@
+//! Kind of run that finds each planted defect soon.
+
+use kontiki_engine::base::planted::Defect;
+use kontiki_sim::conditions::Conditions;
+use kontiki_sim::runbooks::Runbook;
+
+use crate::PEERS;
+
+/// Returns the size of the cluster.
+pub(crate) fn members(defect: Defect) -> usize {
+    match defect {
+        Defect::RankRefusedForEver => 4,
+        _ if defect.needs_peers() => PEERS,
+        _ => 1,
+    }
+}
+
+/// Returns the simulated minutes of random faults. Runbooks and lasting faults need none.
+pub(crate) fn minutes(defect: Defect) -> u64 {
+    match defect {
+        Defect::RankRefusedForEver | Defect::ForwardNotResent => 0,
+        _ if runbook(defect).is_some() => 0,
+        _ => 2,
+    }
+}
+
+/// Returns whether a seed with these conditions is worth a run.
+pub(crate) fn suits(defect: Defect, conditions: &Conditions) -> bool {
+    match defect {
+        Defect::LeaseTooLong => conditions.wants_lease_reads,
+        Defect::LeaseByOwnFlag => conditions.wants_lease_reads && conditions.has_mixed_flags,
+        _ => runbook(defect).is_none_or(|runbook| conditions.runbook == Some(runbook)),
+    }
+}
+
+fn runbook(defect: Defect) -> Option<Runbook> {
+    Some(match defect {
+        Defect::OutvotedByLeaderAlone => Runbook::LeaderDiverges,
+        Defect::OtherHistoryAdmitted | Defect::RestoredMajorityWaits => Runbook::Restore,
+        Defect::MajorityFoundsUnasked => Runbook::BootstrapTwice,
+        Defect::EndsAtOneRejection => Runbook::WipeAfterBootstrap,
+        Defect::JoinsOnlyWhenCommitted | Defect::NewVoterWaitsForAll => Runbook::AddAfterFailure,
+        Defect::ReadyWithoutVote => Runbook::RollingRestart,
+        Defect::LearnerReadyEarly => Runbook::AddLearner,
+        _ => return None,
+    })
+}
