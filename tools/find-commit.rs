@@ -1,14 +1,24 @@
 //! Build script of the program: passes the commit of its sources to `src/main.rs`.
 //!
 //! A build without the repository may set `KONTIKI_COMMIT`. Debug builds do not ask git, because each commit would
-//! then recompile the tests of this package.
+//! then recompile the tests of this package. A commit that changes no source does not repeat the long link of a
+//! release either: the program still names a commit with the same sources.
 
 use std::env;
 use std::path::Path;
 use std::process::Command;
 
 const VARIABLE: &str = "KONTIKI_COMMIT";
-const SOURCES: [&str; 3] = ["src", "Cargo.toml", "Cargo.lock"];
+/// Files that decide the program's contents.
+const SOURCES: [&str; 7] = [
+    "src",
+    "Cargo.toml",
+    "Cargo.lock",
+    ".cargo",
+    "rust-toolchain.toml",
+    "tools/deploy/kontiki.service",
+    "tools/deploy/kontiki-gateway.service",
+];
 
 fn main() {
     println!("cargo::rerun-if-env-changed={VARIABLE}");
@@ -29,18 +39,24 @@ fn checked_out() -> Option<String> {
     if env::var("PROFILE").ok()? == "debug" || !Path::new(".git").exists() {
         return None;
     }
-    let branch = git(&["rev-parse", "--symbolic-full-name", "HEAD"])?;
-    let heads = ["HEAD", "logs/HEAD", "reftable", &branch]
-        .map(|name| git(&["rev-parse", "--git-path", name]));
-    for path in heads.iter().flatten().map(String::as_str).chain(SOURCES) {
-        // Cargo takes a missing file for a changed one.
-        if Path::new(path).exists() {
-            println!("cargo::rerun-if-changed={path}");
+    SOURCES.into_iter().for_each(watch);
+    let changes = git(&[&["diff", "--shortstat", "HEAD", "--"][..], &SOURCES].concat())?;
+    // Builds with line numbers become packages, which must name the exact commit.
+    if !changes.is_empty() || env::var("DEBUG").ok()? != "false" {
+        let branch = git(&["rev-parse", "--symbolic-full-name", "HEAD"])?;
+        for name in ["HEAD", "logs/HEAD", "reftable", &branch] {
+            watch(&git(&["rev-parse", "--git-path", name])?);
         }
     }
-    let changes = git(&[&["diff", "--shortstat", "HEAD", "--"][..], &SOURCES].concat())?;
     let suffix = if changes.is_empty() { "" } else { "-dirty" };
     Some(git(&["rev-parse", "--short=8", "HEAD"])? + suffix)
+}
+
+fn watch(path: &str) {
+    // Cargo takes a missing file for a changed one.
+    if Path::new(path).exists() {
+        println!("cargo::rerun-if-changed={path}");
+    }
 }
 
 fn git(arguments: &[&str]) -> Option<String> {
