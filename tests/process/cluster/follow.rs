@@ -13,14 +13,14 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::cluster::group::{Group, program, put, wait_for, wait_for_text};
 
-struct Follower {
+pub(super) struct Follower {
     child: Child,
     log: PathBuf,
 }
 
 impl Follower {
     /// Starts a follower of the first member. Its archive is [`archive`].
-    fn start(source: &Group, flags: &[&str]) -> Follower {
+    pub(super) fn start(source: &Group, flags: &[&str]) -> Follower {
         let endpoints = format!("--endpoints={}", source.options[0].client_address());
         Follower::of(source, &[flags, &[&endpoints]].concat())
     }
@@ -42,13 +42,13 @@ impl Follower {
     }
 
     #[track_caller]
-    fn expect(self, text: &str) -> Follower {
+    pub(super) fn expect(self, text: &str) -> Follower {
         wait_for_text(&self.log, text);
         self
     }
 
     /// Ends the follower by SIGTERM, and returns its log.
-    fn stop(mut self) -> String {
+    pub(super) fn stop(mut self) -> String {
         kill_process(Pid::from_child(&self.child), Signal::TERM).expect("it runs");
         let status = self.child.wait().expect("it ends");
         let log = fs::read_to_string(&self.log).expect("a log");
@@ -152,7 +152,7 @@ fn everything(group: &Group) -> (i64, Vec<KeyValue>) {
     state(group, "\0", "\0")
 }
 
-fn files(directory: &Path, end: &str) -> Vec<PathBuf> {
+pub(super) fn files(directory: &Path, end: &str) -> Vec<PathBuf> {
     let entries = directory.read_dir().expect("a directory");
     let mut paths = Vec::from_iter(entries.map(|entry| entry.expect("an entry").path()));
     paths.retain(|path| path.to_string_lossy().ends_with(end));

@@ -13,7 +13,8 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 
-use crate::cluster::group::{Group, program, put};
+use crate::cluster::follow::{Follower, files};
+use crate::cluster::group::{Group, eventually, program, put};
 
 /// Members of an archive: name, directory and peer port. The port is part of the data, as other members know it. No
 /// other test takes it.
@@ -72,20 +73,27 @@ fn run(group: &Group, words: &str) -> Result<String, String> {
 /// Starts a lone member from a point of the continuous backup in the directory of `group`.
 fn restore_point(group: &Group, name: &str, point: &str, flags: &[&str]) -> Group {
     run(group, &format!("restore archive --save={name}{point}")).expect(name);
+    restore_saved(group, name, flags)
+}
+
+/// Starts a lone member from a snapshot or a backup in the directory of `group`.
+fn restore_saved(group: &Group, name: &str, flags: &[&str]) -> Group {
     let mut copy = Group::prepare("released", 1, flags);
     copy.restore(0, &group.home().join(name), &copy.options[0].data_dir);
     copy.start_missing();
     copy
 }
 
+/// Like [`run`], for a command that calls a member as root and must succeed.
+fn run_as_root(group: &Group, member: usize, words: &str) -> String {
+    let address = group.options[member].client_address();
+    let flags = "--user=root:rootpw --command-timeout=60s --dial-timeout=60s";
+    run(group, &format!("{words} {flags} --endpoints={address}")).expect(words)
+}
+
 /// Asserts that a member has the heartbeat interval and the election timeout of `kontiki timeouts set`.
 fn check_timeouts(group: &Group, member: usize, [heartbeat, election]: [&str; 2]) {
-    let address = group.options[member].client_address();
-    let shown = run(
-        group,
-        &format!("timeouts show --user=root:rootpw --command-timeout=60s --endpoints={address}"),
-    )
-    .expect("a table");
+    let shown = run_as_root(group, member, "timeouts show");
     let words: Vec<&str> = shown.split_whitespace().collect();
     let expected = [heartbeat, "ms", election, "ms", "set"];
     assert!(words.windows(5).any(|row| row == expected), "{shown}");
@@ -400,5 +408,105 @@ fn paused_rotation_of_8bc1c361() {
         let verified =
             verifier.verify_client_cert(&read("clients/bob.pem")[0], &[], UnixTime::now());
         assert_eq!(verified.is_ok(), has_signed, "{file}: {verified:?}");
+    }
+}
+
+/// Goal: three members of 0.2.0 have the same keys, hash and read mode. Their backups continue, and retention keeps those of
+/// a lost cluster with the same cluster id. This is one test because the members have fixed ports.
+#[test]
+fn three_members_of_b8375633() {
+    let members = [
+        ("a", "three/a", 30_901),
+        ("b", "three/b", 30_911),
+        ("c", "three/c", 30_921),
+    ];
+    let group = start("b8375633-three.tar.xz", &members, &[]);
+    for member in 0..3 {
+        assert_eq!(listed(&group, member, "/app/"), 128, "{member}");
+        let hash = run_as_root(&group, member, "ctl endpoint hashkv --rev=179");
+        assert!(hash.ends_with(", 580635150, 179\n"), "{hash}");
+        let mode = run_as_root(&group, member, "read-mode");
+        assert!(mode.contains(": lease"), "{mode}");
+    }
+    let compacted = group.ctl(0, "--user=root:rootpw get /app/ --rev=29");
+    assert!(compacted.is_err_and(|text| text.contains("has been compacted")));
+    check_users_and_leases(&group);
+    check_series_continues(&group);
+    check_timeline_continues(&group);
+}
+
+/// Asserts that a new backup replaces only the second of the three in `series`. The first is of the lost cluster.
+fn check_series_continues(group: &Group) {
+    let backups = || files(&group.home().join("series"), "");
+    let mut kept = backups();
+    kept.remove(1);
+    run_as_root(group, 0, "backup series --keep=2");
+    let mut left = backups();
+    left.pop().expect("the new backup");
+    assert_eq!(left, kept);
+}
+
+/// Asserts that a follower continues and prunes the second timeline of `archive`. The first is of the lost cluster.
+fn check_timeline_continues(group: &Group) {
+    let archive = group.home().join("archive");
+    let heads = files(&archive, ".head");
+    let expiring = files(&archive, ".changes").pop().expect("a segment");
+    let flags = [
+        "--user=root:rootpw",
+        "--snapshot-interval=1ms",
+        "--retention=1ms",
+    ];
+    let follower =
+        Follower::start(group, &flags).expect("resuming timeline 1798848778779 after revision 179");
+    eventually(|| !expiring.exists());
+    follower.stop();
+    assert_eq!(files(&archive, ".head"), heads);
+    run(group, "restore archive --verify").expect("no fault");
+    // The newest point also has the key of `check_users_and_leases`.
+    for (name, point, keys) in [
+        ("newest", "", 129),
+        ("lost", " --timeline=1798848763936", 18),
+    ] {
+        let copy = restore_point(group, name, point, &[]);
+        assert_eq!(listed(&copy, 0, "/app/"), keys, "{name}");
+    }
+}
+
+/// Goal: the newest backup of a series of 0.2.0, and its continuous backup, have all keys, users and leases.
+#[test]
+fn backups_of_b8375633() {
+    let check = |copy: Group| {
+        assert_eq!(listed(&copy, 0, "/app/"), 128);
+        check_users_and_leases(&copy);
+    };
+    let group = unpack("b8375633-three.tar.xz", 1, &[]);
+    check(restore_saved(
+        &group,
+        "series/backup-20270102T001309.013Z",
+        &[],
+    ));
+    run(&group, "restore archive --verify").expect("no fault");
+    check(restore_point(&group, "newest", "", &[]));
+}
+
+/// Goal: the inventory, the CA, the data and the scheduled snapshot of a deployment of 0.2.0 are read. The keys of this
+/// archive protect nothing. `TestReleasedHostFiles` puts its other files on hosts.
+#[test]
+fn deployment_of_b8375633() {
+    let group = unpack("b8375633-deploy.tar.xz", 1, &[]);
+    run(&group, "deploy deploy/inventory.yaml --issue=bob").expect("a certificate");
+    run(
+        &group,
+        "backup saved --data-dir=deploy/a/var/lib/kontiki/data",
+    )
+    .expect("a backup");
+    let scheduled = "deploy/a/var/lib/kontiki-backups/snapshot-20270102T001228.234Z.db";
+    for name in ["saved", scheduled] {
+        let copy = restore_saved(&group, name, &[]);
+        assert_eq!(
+            run_as_root(&copy, 0, "ctl get k"),
+            "k\nrestored\n",
+            "{name}"
+        );
     }
 }

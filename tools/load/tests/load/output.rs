@@ -83,7 +83,7 @@ fn results_of_released_versions() {
 }
 
 /// Runs `kontiki-load` in the directory of the kept results, and returns its output.
-fn printed(arguments: [&str; 2]) -> String {
+fn printed<const N: usize>(arguments: [&str; N]) -> String {
     let output = Command::new(env!("CARGO_BIN_EXE_kontiki-load"))
         .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/results"))
         .args(arguments)
@@ -98,6 +98,23 @@ fn has_line(text: &str, words: &[&str]) -> bool {
     let has = |line: &str, word: &&str| line.split_whitespace().any(|own| own == *word);
     text.lines()
         .any(|line| words.iter().all(|word| has(line, word)))
+}
+
+/// Goal: the results of `--against`, `--steady` and `--sweep`, as b8375633 wrote them, give the same figures and advice.
+#[test]
+fn comparisons_and_sweep_of_b8375633() {
+    let check = |file: &str, lines: &[&[&str]]| {
+        let report = printed(["report", "--verbose", file]);
+        for words in lines {
+            assert!(has_line(&report, words), "{words:?}: {report}");
+        }
+        report
+    };
+    check("against.json", &[&["kontiki", "381"], &["etcd", "788"]]);
+    check("steady.json", &[&["shard", "CPU"], &["450", "us"]]);
+    let sweep = check("sweep.json", &[&["present:", "1000", "1.07"]]);
+    let advice = "kontiki timeouts set --heartbeat-interval 50 --election-timeout 500";
+    assert!(sweep.contains(advice), "{sweep}");
 }
 
 /// Goal: the results of two rates and of a failover, as 8bc1c361 wrote them, give the same figures.
