@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -24,8 +23,6 @@ type backup struct {
 	content []byte
 	history int
 	state   *model.State
-	// incarnation is set if the released package has saved it. Without a history id, each data directory is a history.
-	incarnation string
 }
 
 func byAge(a, b backup) int {
@@ -56,11 +53,7 @@ func (l *life) backUp(hosts []*host) {
 	for _, h := range hosts {
 		h.await("systemctl is-active kontiki-backup.timer; systemctl reset-failed; systemctl start kontiki-backup")
 		file := slices.Max(h.backupFiles())
-		b := backup{h, strings.TrimPrefix(file, h.root), member.Must(os.ReadFile(file)), l.history, l.State, ""}
-		if l.version == "released" {
-			identity := member.Must(os.ReadFile(h.root + "/var/lib/kontiki/data/identity"))
-			b.incarnation = string(regexp.MustCompile(`"incarnation":([^,}]+)`).FindSubmatch(identity)[1])
-		}
+		b := backup{h, strings.TrimPrefix(file, h.root), member.Must(os.ReadFile(file)), l.history, l.State}
 		l.t.Logf("backup %s of revision %d", b.source(), l.State.Revision)
 		status := run(l.t, member.Subject(l.t).Binary, "ctl", "snapshot", "status", "--write-out", "fields", file)
 		if !strings.Contains(status, fmt.Sprintf("\"Revision\" : %d\n", l.State.Revision)) {
@@ -69,7 +62,7 @@ func (l *life) backUp(hosts []*host) {
 		}
 		// With `keep: 1`, only a good backup of the same history replaces a good backup.
 		l.backups = append(slices.DeleteFunc(l.backups, func(old backup) bool {
-			return old.host == h && old.history == b.history && old.incarnation == b.incarnation
+			return old.host == h && old.history == b.history
 		}), b)
 		if l.offSite.state == nil || l.OneIn(3) {
 			b.host, b.path = nil, l.directory+"/off-site.db"

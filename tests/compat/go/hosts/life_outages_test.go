@@ -6,7 +6,6 @@ import (
 	"os"
 	"regexp"
 	"slices"
-	"strings"
 
 	"kontiki/tests/member"
 )
@@ -176,15 +175,11 @@ func (l *life) recover(survivors []*host) {
 		newest = slices.MaxFunc([]backup{newest, {history: l.history, state: l.data[h]}}, byAge)
 	}
 	newest = slices.MaxFunc(append(l.backupsOnHosts(), newest), byAge)
-	// Each survivor may be rejected, and so may the package.
-	for range len(survivors) + 1 {
+	// Each survivor may be rejected.
+	for range survivors {
 		out, err := l.attempt("--recover", chosen.name)
 		if advice := newerLog.FindStringSubmatch(out); err != nil && advice != nil {
 			chosen = l.named(advice[1])
-			continue
-		}
-		if l.version == "released" && strings.Contains(out, "use the package of this version") {
-			l.version = "current"
 			continue
 		}
 		if advice := newerBackup.FindStringSubmatch(out); advice != nil && newest.host != nil {

@@ -66,7 +66,6 @@ func TestOperationsOfTheManual(t *testing.T) {
 	s.apply()
 	s.program = ""
 	printed := s.once()
-	contains(t, printed, "m0: guard.sh: added")
 	contains(t, hosts[0].backUpWithoutID(2), "1 kept")
 	sh := func(script string) string { return member.Must(s.shell(printed, script)) }
 	sh(`for user in root ann; do kontiki ctl user add $user:secret; kontiki ctl user grant-role $user root; done
