@@ -654,6 +654,8 @@ func newLogFile(path string) (*logFile, error) {
 func (l *logFile) Write(chunk []byte) (int, error) {
 	l.mutex.Lock()
 	defer l.mutex.Unlock()
+	// Before the signal, so that a test finds the ready line in the file.
+	written, err := l.file.Write(chunk)
 	if !l.seen {
 		// The ready line may arrive in pieces.
 		l.line = append(l.line, chunk...)
@@ -664,7 +666,7 @@ func (l *logFile) Write(chunk []byte) (int, error) {
 			l.line = append([]byte(nil), l.line[last+1:]...)
 		}
 	}
-	return l.file.Write(chunk)
+	return written, err
 }
 
 // tail is the end of the log.
