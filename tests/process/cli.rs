@@ -45,6 +45,28 @@ fn printed(arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).expect("UTF-8")
 }
 
+/// Goal: under each name of the program, descriptions stand below their flags, whatever the terminal's width.
+#[test]
+fn help_layout() {
+    for (name, line) in [
+        ("kontiki", "tune -h"),
+        ("kontiki", "ctl get -h"),
+        ("etcdctl", "get -h"),
+        ("etcdutl", "snapshot restore -h"),
+    ] {
+        let [narrow, wide] = ["40", "400"].map(|columns| {
+            let output = Command::new(env!("CARGO_BIN_EXE_kontiki"))
+                .arg0(name)
+                .args(line.split(' '))
+                .env("COLUMNS", columns)
+                .output();
+            String::from_utf8(output.expect("the binary starts").stdout).expect("UTF-8")
+        });
+        assert_eq!(narrow, wide, "{name} {line}");
+        assert!(wide.contains("--help\n"), "{name} {line}: {wide}");
+    }
+}
+
 /// Goal: a command keeps its exit code if the reader of its errors has closed the pipe.
 #[test]
 fn errors_into_a_closed_pipe() {

@@ -14,7 +14,9 @@ use kontiki_node::config::{
 
 use self::help::Shell;
 use crate::connect::cobra;
-use crate::connect::flags::{with_cobra_rules, with_etcdctl_rules, with_go_values};
+use crate::connect::flags::{
+    with_cobra_rules, with_etcdctl_rules, with_go_values, with_help_layout,
+};
 use crate::etcd_names::Program;
 use crate::member::{self, local_cluster, offline};
 use crate::terminal::failure::error_text;
@@ -117,9 +119,7 @@ Example:
 
 /// Returns all commands. The tree has a member's flags for help and completion, but never parses them.
 pub(crate) fn tree() -> clap::Command {
-    Command::command()
-        // Wrapped examples could not be copied.
-        .term_width(0)
+    with_help_layout(Command::command())
         .args_override_self(true)
         .args(help::member_flags())
         .mut_subcommands(|command| match command.get_name() {

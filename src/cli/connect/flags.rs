@@ -282,7 +282,7 @@ fn log(level: &str, endpoint: &str, text: &str) {
 
 /// Parses the words of a line of input.
 pub(crate) fn parse<P: Parser>(words: Vec<OsString>) -> Result<P, clap::Error> {
-    parse_with(with_etcdctl_rules(P::command()), words)
+    parse_with(with_help_layout(with_etcdctl_rules(P::command())), words)
 }
 
 /// Parses the words that follow the name of `command`, as cobra does.
@@ -319,6 +319,14 @@ pub(crate) fn with_cobra_rules(command: Command) -> Command {
         .args_override_self(true)
         .mut_args(with_go_values)
         .mut_subcommands(with_cobra_rules)
+}
+
+/// Puts each description below its flag, and wraps no line of the help. Wrapped examples could not be copied.
+pub(crate) fn with_help_layout(command: Command) -> Command {
+    command
+        .term_width(0)
+        .mut_args(|flag| flag.next_line_help(true))
+        .mut_subcommands(with_help_layout)
 }
 
 fn with_variables(command: Command) -> Command {

@@ -80,7 +80,8 @@ pub(crate) fn run_as_etcdctl(
 
 /// Runs the command line of the program under the name `etcdutl`.
 pub(crate) fn run_as_etcdutl(words: Vec<OsString>) -> ExitCode {
-    let command = flags::with_cobra_rules(Etcdutl::command().bin_name("etcdutl").term_width(0));
+    let command = flags::with_cobra_rules(Etcdutl::command().bin_name("etcdutl"));
+    let command = flags::with_help_layout(command);
     flags::parse_with(command, words).map_or_else(reject, |line: Etcdutl| finish(line.run()))
 }
 
