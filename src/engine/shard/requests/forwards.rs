@@ -135,6 +135,18 @@ struct Answered {
     size_bytes: u64,
 }
 
+impl Answered {
+    /// Consumes the write, so that it cannot return to a queue after its response.
+    fn new(write: QueuedWrite, header: Header, result: Result<Response, Refusal>) -> Answered {
+        Answered {
+            key: write.key,
+            header,
+            result,
+            size_bytes: 0,
+        }
+    }
+}
+
 impl Forwards {
     /// Numbers forwards as no earlier process of this member has, if `seed` is another one at each start.
     pub(crate) fn new(seed: u64) -> Forwards {
@@ -213,14 +225,15 @@ impl Forwards {
         self.remove(number)?.write
     }
 
-    /// Returns the write that `from` answers without saying its outcome. If the write has an entry, the log here tells.
+    /// Takes out the forward that `from` answers without saying its outcome. A forward with a term stays: its entry
+    /// tells the outcome, or it becomes [`overdue`].
     fn lost_response(&mut self, number: u64, from: MemberId) -> Option<QueuedWrite> {
         let sent = self.sent.get_mut(&number).filter(|sent| sent.to == from)?;
         if sent.term.is_none() {
             return self.take(number, from);
         }
         arrived(&mut self.in_flight, sent);
-        sent.write.clone()
+        None
     }
 
     /// Notes that the entry at `index` is that of a forward. Returns the write, if a client waits for its response.
@@ -346,22 +359,12 @@ impl Forwards {
         self.answered.insert((index, number), answered);
     }
 
-    /// Takes out the next response with an index at or below `committed`. Skips forwards with an entry here, because
-    /// this member makes their responses.
+    /// Takes out the next response with an index at or below `committed`.
     fn pop_settled(&mut self, committed: Index) -> Option<(Index, Answered)> {
-        loop {
-            let first = self.answered.first_entry()?;
-            let (index, number) = *first.key();
-            if index > committed {
-                return None;
-            }
-            let answered = first.remove();
-            self.answered_bytes -= answered.size_bytes;
-            let has_entry = |sent: &Sent| sent.entry.is_some();
-            if !self.sent.get(&number).is_some_and(has_entry) {
-                return Some((index, answered));
-            }
-        }
+        let first = self.answered.first_entry();
+        let ((index, _), answered) = first.filter(|it| it.key().0 <= committed)?.remove_entry();
+        self.answered_bytes -= answered.size_bytes;
+        Some((index, answered))
     }
 
     /// Forgets the requests that have left the table. A forward counts as in flight for a while longer: it may still
@@ -553,12 +556,7 @@ impl Shard {
             _ if leads => self.requests.forwards.leader_answered(),
             _ => {}
         }
-        let answered = Answered {
-            key: write.key,
-            header,
-            result,
-            size_bytes: 0,
-        };
+        let answered = Answered::new(write, header, result);
         self.requests.forwards.keep(number, index, answered);
     }
 
@@ -584,7 +582,6 @@ mod tests {
     use bytes::Bytes;
 
     use super::super::pending::{Awaits, Pending, PendingRequest};
-    use super::super::writes::Writes;
     use super::*;
     use crate::base::limits::MIB;
     use crate::keyspace::request::{KeyValue, PutRequest, RangeResponse, ResponseOp, TxnResponse};
@@ -643,18 +640,17 @@ mod tests {
         let deadline = Instant(10);
         let request = WriteRequest::Put(put);
         let size = request_cost_bytes(&request);
-        let mut writes = Writes::default();
-        writes.push(
-            key(&mut Pending::default()),
-            &ORIGIN,
-            Caller::Anonymous,
-            request,
-        );
-        let write = writes.pop().expect("just pushed");
+        let write = || QueuedWrite {
+            key: key(&mut Pending::default()),
+            caller: Caller::Anonymous,
+            request: request.clone(),
+            forward: None,
+            member_bytes: 0,
+        };
         let fill = |forwards: &mut Forwards| {
             let mut sent = Vec::new();
             while forwards.may_send(LEADER, size) {
-                sent.push(forwards.add(LEADER, write.clone(), (Instant(0), deadline), None));
+                sent.push(forwards.add(LEADER, write(), (Instant(0), deadline), None));
             }
             sent
         };

@@ -105,10 +105,14 @@ impl Pending {
         }
     }
 
-    /// Keeps a copy of a write until its request leaves, if the client is one of this member.
+    /// Keeps a write that an evaluation consumes, if the client is one of this member. The copy leaves with its request.
     pub(crate) fn keep_write(&mut self, write: &QueuedWrite) {
         if let Some(Origin::Client(_)) = self.get(write.key).map(|request| request.origin) {
-            self.writes[write.key.slot as usize] = Some(write.clone());
+            self.writes[write.key.slot as usize] = Some(QueuedWrite {
+                caller: write.caller.clone(),
+                request: write.request.clone(),
+                ..*write
+            });
         }
     }
 

@@ -18,8 +18,8 @@ use crate::keyspace::prefetch::PREFETCH_KEYS_MAX;
 use crate::shard::event::{Caller, LeaseRequest, WriteRequest};
 use crate::shard::state::entry::ForwardId;
 
-/// Write and the name of its pending request.
-#[derive(Clone, Debug)]
+/// Write and the name of its pending request. Not `Clone`: only its owner may queue it again or respond to it.
+#[derive(Debug)]
 pub(crate) struct QueuedWrite<R = WriteRequest> {
     pub(crate) key: RequestKey,
     pub(crate) caller: Caller,
@@ -260,10 +260,10 @@ mod tests {
         for &key in &keys[..5] {
             writes.push(key, &ORIGIN, Caller::Anonymous, WRITE);
         }
-        let taken: Vec<QueuedWrite> = std::iter::from_fn(|| writes.pop()).take(3).collect();
+        let mut taken = [writes.pop(), writes.pop(), writes.pop()];
         writes.push(keys[5], &ORIGIN, Caller::Anonymous, WRITE);
         for back in [1, 2, 0] {
-            writes.put_back(taken[back].clone());
+            writes.put_back(taken[back].take().unwrap());
         }
         assert_eq!(writes.first().map(|write| write.key), Some(keys[0]));
         writes.retain(|write| write.key > keys[1]);

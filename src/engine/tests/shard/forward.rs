@@ -227,15 +227,18 @@ fn only_what_had_no_effect_is_sent_again() {
     }
 
     let change = Request::from(AlarmRequest::Activate(MemberId(1), AlarmKind::Corrupt));
-    for request in [put("k", "1"), change] {
+    // The log will tell the outcome of the put.
+    for (request, error) in [
+        (put("k", "1"), None),
+        (change, Some(Some(Refusal::TimedOut))),
+    ] {
         let (mut group, leader, follower) = healthy();
         let number = group.ask(follower, request);
         let request = forwards(group.member(follower))[0].0;
         group.member(follower).messages.clear();
         group.answer_forward(leader, follower, request, Refusal::TimedOut);
         let driver = group.member(follower);
-        let answer = driver.take(number).expect("answered").1;
-        assert_eq!(answer.err(), Some(Refusal::TimedOut));
+        assert_eq!(driver.take(number).map(|(_, result)| result.err()), error);
         driver.tick();
         assert!(forwards(driver).is_empty());
     }

@@ -4,7 +4,9 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use kontiki_engine::base::{FeatureLevel, MemberId};
-use kontiki_engine::shard::event::{AlarmRequest, Event, PeerMessage, Response};
+use kontiki_engine::shard::event::{
+    AlarmRequest, Event, LocalRequest, PeerMessage, Refusal, Response,
+};
 
 use crate::cluster::{Cluster, assert_renewed, renewal};
 use crate::driver::put;
@@ -155,4 +157,28 @@ fn renewal_does_not_wait_for_the_log() {
     cluster.lose(move |_, to, message| to == follower && has_entries(message));
     assert_renewed(cluster.call(follower, renewal()).0);
     assert_ne!(cluster.group.leader(), follower);
+}
+
+/// Goal: a write without an entry, whose response had no room on the link, completes under the next leader. The follower
+/// commits the index of that response and the next term at once.
+#[test]
+fn lost_response_outlasts_a_hand_over() {
+    for level in [FeatureLevel(10), FeatureLevel::NEWEST] {
+        let (mut cluster, leader, follower) = start(level);
+        let third = cluster.group.followers()[1];
+        cluster.lose(move |_, to, message| {
+            if let PeerMessage::Forwarded { result, .. } = message {
+                *result = Err(Refusal::TimedOut);
+            }
+            to == follower && has_entries(message)
+        });
+        cluster.call(leader, put("k", "v")).0.unwrap();
+        let compare = cluster.group.ask(follower, never_true());
+        cluster.run(20);
+        let (moved, _) = cluster.call(leader, LocalRequest::MoveLeader(third));
+        moved.unwrap();
+        cluster.run(20);
+        cluster.heal();
+        cluster.wait(follower, compare).0.unwrap();
+    }
 }
