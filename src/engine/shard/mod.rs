@@ -21,6 +21,7 @@ pub mod event;
 pub mod feed;
 pub mod figures;
 pub mod held;
+pub mod peer_queue;
 mod request;
 pub mod restart;
 mod view;

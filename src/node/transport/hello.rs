@@ -10,6 +10,7 @@ use kontiki_engine::base::checksum::crc32c;
 use kontiki_engine::base::{ClusterId, FeatureLevel, HistoryId, Incarnation, MemberId, ShardId};
 use kontiki_engine::frame::fields::{put, u16_at, u32_at, u64_at, u128_at};
 use kontiki_engine::shard::event::{Admission, Greeting, Rejection};
+pub(super) use kontiki_engine::shard::peer_queue::Path;
 
 use crate::transport::wire::PROTOCOL_VERSIONS;
 
@@ -56,37 +57,6 @@ const FOUNDING_OFFSET: usize = 68;
 const CHECKSUM_OFFSET: usize = 76;
 
 const _: () = assert!(CHECKSUM_OFFSET + 4 == HELLO_BYTES);
-
-/// Messages that share a connection. Each path has its own connection, so that small messages never wait for large
-/// ones.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[repr(u8)]
-pub(super) enum Path {
-    /// Heartbeats, votes and reads.
-    Prompt = 1,
-    /// Entries and their acknowledgements, forwarded requests and their responses.
-    Ordered = 2,
-    /// Blocks of checkpoints.
-    Bulk = 3,
-}
-
-impl Path {
-    pub(super) const ALL: [Path; 3] = [Path::Prompt, Path::Ordered, Path::Bulk];
-
-    fn from_byte(byte: u8) -> Option<Path> {
-        Path::ALL.into_iter().find(|path| *path as u8 == byte)
-    }
-}
-
-impl fmt::Display for Path {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Path::Prompt => "prompt",
-            Path::Ordered => "ordered",
-            Path::Bulk => "bulk",
-        })
-    }
-}
 
 /// Identity of a member, for one shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

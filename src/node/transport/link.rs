@@ -21,11 +21,12 @@ use kontiki_engine::base::{
     Feature, FeatureLevel, HistoryId, Incarnation, Instant, MemberId, ShardId,
 };
 use kontiki_engine::frame::{FRAME_HEADER_BYTES, Frame, FrameError, FrameHeader};
+use kontiki_engine::shard::peer_queue::{PeerQueue, is_renewal};
 
 use super::hello::{Hello, Own, Path};
 use super::inbox::{Credit, Inbox};
 use super::liveness::Liveness;
-use super::outgoing::{Unsent, Waiting, is_renewal};
+use super::outgoing::Unsent;
 use super::peer_socket::{Offload, Receiver, Sender};
 use super::wire::{self, WireError};
 use super::{TransportConfig, TransportEvent};
@@ -119,7 +120,7 @@ impl LinkTerms {
 /// State shared by the connections to one peer.
 pub(super) struct LinkShares {
     /// Messages for this path.
-    pub(super) waiting: Rc<RefCell<Waiting>>,
+    pub(super) waiting: Rc<RefCell<PeerQueue>>,
     /// Whether the shard knows that a connection ended, and nothing was received since.
     pub(super) lost: Rc<Cell<bool>>,
     /// Set when the ordered connection in use is stalled.
@@ -591,11 +592,11 @@ mod tests {
     use kontiki_engine::base::ClusterId;
     use kontiki_engine::base::url::Url;
     use kontiki_engine::shard::event::PeerMessage;
+    use kontiki_engine::shard::peer_queue::Class;
 
     use super::*;
     use crate::io::executor::on_each_backend;
     use crate::io::net::{self, Sharing};
-    use crate::transport::outgoing::Class;
     use crate::transport::peer_socket::PeerSocket;
     use crate::transport::table::Table;
 

@@ -1,8 +1,7 @@
-//! Messages that wait to be sent to a peer, and the bytes of their frames.
+//! Frames on their way to a peer.
 //!
-//! Messages wait unencoded, so that consensus overtakes clients, and are encoded when their connection has room. Owns
-//! the bounds. A message without room is dropped, but a response to a client becomes one that says that the outcome is
-//! unknown. Once the first byte of a frame was sent, the rest follows or the connection ends.
+//! A message leaves its queue and is encoded when its connection has room. Once the first byte of a frame was sent, the
+//! rest follows or the connection ends.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -10,169 +9,15 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use kontiki_engine::base::ShardId;
-use kontiki_engine::base::limits::{
-    PEER_BULK_QUEUED_BYTES_MAX, PEER_CLIENT_QUEUED_BYTES_MAX, PEER_COPIED_BYTES_MAX,
-    PEER_PROMPT_QUEUED_BYTES_MAX, PEER_QUEUED_BYTES_MAX, PEER_QUEUED_MESSAGES_MAX,
-    PEER_UNSENT_BYTES_MAX,
-};
-use kontiki_engine::frame::{EncodeError, FRAME_HEADER_BYTES, FrameEncoder, PageBuffer};
-use kontiki_engine::raft::Body;
-use kontiki_engine::shard::event::{
-    LeaseRequest, LeaseResponse, PeerMessage, Refusal, Response, WriteRequest,
-};
-use kontiki_engine::shard::size::{REQUEST_OVERHEAD_BYTES, answer_bytes, request_bytes};
+use kontiki_engine::base::limits::{PEER_COPIED_BYTES_MAX, PEER_UNSENT_BYTES_MAX};
+use kontiki_engine::frame::{EncodeError, FrameEncoder, PageBuffer};
+use kontiki_engine::shard::event::PeerMessage;
 use smallvec::SmallVec;
 
-use super::hello::Path;
 use super::wire;
 
-/// Bytes that a message counts for beside its variable parts: header of the frame and small fields.
-const FIXED_BYTES: usize = FRAME_HEADER_BYTES + 96;
-// Forwards in flight count for no more here than in the shard, whose bound is lower than the connection's.
-const _: () = assert!(FIXED_BYTES as u64 <= REQUEST_OVERHEAD_BYTES);
 /// Most pieces that one system call gathers.
 const GATHERED_MAX: usize = 256;
-
-/// Returns the path of a message and its class there.
-pub(super) fn path_of(message: &PeerMessage) -> (Path, Class) {
-    match message {
-        PeerMessage::Raft { message, .. } => match message.body {
-            Body::Append(_) | Body::AppendResponse(_) | Body::DurableNotice(_) => {
-                (Path::Ordered, Class::Consensus)
-            }
-            _ => (Path::Prompt, Class::Consensus),
-        },
-        PeerMessage::Late | PeerMessage::Priority(_) => (Path::Prompt, Class::Consensus),
-        PeerMessage::CheckpointOffer { .. } | PeerMessage::CheckpointPosition { .. } => {
-            (Path::Ordered, Class::Consensus)
-        }
-        _ if is_renewal(message) => (Path::Prompt, Class::Client),
-        PeerMessage::Introduce(_) | PeerMessage::Forward { .. } | PeerMessage::Forwarded { .. } => {
-            (Path::Ordered, Class::Client)
-        }
-        // Behind the forwards and responses that they ask about.
-        PeerMessage::ForwardsOverdue(_) | PeerMessage::ForwardsClosed { .. } => {
-            (Path::Ordered, Class::Client)
-        }
-        PeerMessage::CheckpointBlock { .. } => (Path::Bulk, Class::Bulk),
-    }
-}
-
-/// Returns whether a message is a forwarded renewal of leases, or its response.
-pub(super) fn is_renewal(message: &PeerMessage) -> bool {
-    matches!(
-        message,
-        PeerMessage::Forward {
-            body: WriteRequest::Lease(LeaseRequest::KeepAlive(_)),
-            ..
-        } | PeerMessage::Forwarded {
-            result: Ok(Response::Lease(LeaseResponse::KeptAlive(_))),
-            ..
-        }
-    )
-}
-
-/// Messages that share a bound on one connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Class {
-    /// Consensus. Overtakes the other classes.
-    Consensus,
-    /// Forwarded requests and their responses.
-    Client,
-    /// Checkpoints.
-    Bulk,
-}
-
-/// Messages that wait for one connection.
-#[derive(Default)]
-pub(super) struct Waiting {
-    consensus: Queue,
-    others: Queue,
-}
-
-#[derive(Default)]
-struct Queue {
-    messages: VecDeque<(PeerMessage, usize)>,
-    size_bytes: usize,
-}
-
-impl Queue {
-    fn pop(&mut self) -> Option<PeerMessage> {
-        let (message, size_bytes) = self.messages.pop_front()?;
-        self.size_bytes -= size_bytes;
-        Some(message)
-    }
-}
-
-impl Waiting {
-    /// Queues a message, or drops it and returns `false` if there is no room. A single message of any size is accepted
-    /// while no other waits, because it is in memory already. A response without room is replaced by
-    /// [`Refusal::TimedOut`], which is small, because the write may have happened.
-    pub(super) fn push(&mut self, class: Class, mut message: PeerMessage) -> bool {
-        let (queue, size_bytes_max) = match class {
-            Class::Consensus => (&mut self.consensus, PEER_QUEUED_BYTES_MAX),
-            Class::Client => (&mut self.others, PEER_CLIENT_QUEUED_BYTES_MAX),
-            Class::Bulk => (&mut self.others, PEER_BULK_QUEUED_BYTES_MAX),
-        };
-        if queue.messages.len() >= PEER_QUEUED_MESSAGES_MAX {
-            return false;
-        }
-        let mut size_bytes = weight(&message);
-        if !queue.messages.is_empty() && queue.size_bytes + size_bytes > size_bytes_max {
-            let PeerMessage::Forwarded { result, .. } = &mut message else {
-                return false;
-            };
-            if result.is_ok() {
-                *result = Err(Refusal::TimedOut);
-            }
-            size_bytes = weight(&message);
-        }
-        queue.size_bytes += size_bytes;
-        queue.messages.push_back((message, size_bytes));
-        true
-    }
-
-    /// Returns whether the prompt path has room for this renewal. A heartbeat may have to wait behind all of them.
-    pub(super) fn has_prompt_room(&self, renewal: &PeerMessage) -> bool {
-        self.others.size_bytes + weight(renewal) <= PEER_PROMPT_QUEUED_BYTES_MAX
-    }
-
-    /// Returns the next message, consensus first.
-    pub(super) fn pop(&mut self) -> Option<PeerMessage> {
-        self.consensus.pop().or_else(|| self.others.pop())
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.consensus.messages.is_empty() && self.others.messages.is_empty()
-    }
-
-    /// Drops all messages.
-    pub(super) fn clear(&mut self) {
-        *self = Waiting::default();
-    }
-}
-
-/// Returns about how many bytes a message takes, in memory and in its frame.
-fn weight(message: &PeerMessage) -> usize {
-    let of_client =
-        |bytes: u64| usize::try_from(bytes).expect("what is in memory fits in an address");
-    FIXED_BYTES
-        + match message {
-            PeerMessage::Raft { records, .. } => {
-                records.len() * size_of::<Bytes>() + records.iter().map(Bytes::len).sum::<usize>()
-            }
-            PeerMessage::CheckpointBlock { block, .. } => block.bytes.len(),
-            PeerMessage::Forward { body, .. } => of_client(request_bytes(body)),
-            PeerMessage::Forwarded { result, .. } => of_client(answer_bytes(result)),
-            PeerMessage::Introduce(_)
-            | PeerMessage::Late
-            | PeerMessage::Priority(_)
-            | PeerMessage::ForwardsOverdue(_)
-            | PeerMessage::ForwardsClosed { .. }
-            | PeerMessage::CheckpointOffer { .. }
-            | PeerMessage::CheckpointPosition { .. } => 0,
-        }
-}
 
 /// Bytes of frames that the kernel has not taken yet. Small pieces are copied into one buffer, because that costs less
 /// than to gather them. Large ones are sent from their own memory.
@@ -344,9 +189,7 @@ impl Unsent {
 mod tests {
     use kontiki_engine::base::{Incarnation, Index, Term};
     use kontiki_engine::checkpoint::{Block, CheckpointId};
-    use kontiki_engine::keyspace::request::{KeyValue, PutResponse};
-    use kontiki_engine::raft::Message;
-    use kontiki_engine::shard::event::{Header, Member};
+    use kontiki_engine::raft::{Body, Message};
 
     use super::*;
 
@@ -375,73 +218,6 @@ mod tests {
                 is_last: false,
             },
         }
-    }
-
-    /// Goal: consensus overtakes clients, and a full queue drops new messages, each class by its own bound.
-    #[test]
-    fn overtaken_and_bounded() {
-        let client = || PeerMessage::Introduce(Member::default());
-        let mut waiting = Waiting::default();
-        assert!(waiting.push(Class::Client, client()));
-        assert!(waiting.push(Class::Consensus, consensus()));
-        assert!(matches!(waiting.pop(), Some(PeerMessage::Raft { .. })));
-        assert!(matches!(waiting.pop(), Some(PeerMessage::Introduce(_))));
-        assert!(waiting.is_empty());
-
-        let size = PEER_BULK_QUEUED_BYTES_MAX / 4;
-        let taken = (0..10).filter(|_| waiting.push(Class::Bulk, block(size)));
-        assert_eq!(taken.count(), 3);
-        let taken = (0..2 * PEER_QUEUED_MESSAGES_MAX)
-            .filter(|_| waiting.push(Class::Consensus, consensus()));
-        assert_eq!(taken.count(), PEER_QUEUED_MESSAGES_MAX);
-        waiting.clear();
-        assert!(waiting.push(Class::Bulk, block(size)));
-    }
-
-    /// Response that counts for `size_bytes` and a little.
-    fn answer(request: u64, size_bytes: usize) -> PeerMessage {
-        let kv = KeyValue {
-            value: vec![0; size_bytes].into(),
-            ..KeyValue::default()
-        };
-        PeerMessage::Forwarded {
-            request,
-            index: Index(1),
-            header: Header::default(),
-            result: Ok(Response::Put(PutResponse { prev_kv: Some(kv) })),
-        }
-    }
-
-    /// Goal: a single message may be larger than the whole queue. A response without room is not lost, but says that
-    /// the outcome is unknown. A refusal stays what it was.
-    #[test]
-    fn answers_are_never_lost() {
-        let mut waiting = Waiting::default();
-        let large = PEER_CLIENT_QUEUED_BYTES_MAX + 1;
-        assert!(waiting.push(Class::Client, answer(1, large)));
-        assert!(waiting.push(Class::Client, answer(2, 0)));
-        let mut refused = answer(3, 0);
-        if let PeerMessage::Forwarded { result, .. } = &mut refused {
-            *result = Err(Refusal::NoSpace);
-        }
-        assert!(waiting.push(Class::Client, refused));
-        let introduction = PeerMessage::Introduce(Member::default());
-        assert!(!waiting.push(Class::Client, introduction));
-        let sent = std::iter::from_fn(|| waiting.pop()).map(|message| match message {
-            PeerMessage::Forwarded {
-                request, result, ..
-            } => (request, result.err()),
-            other => panic!("not put in: {other:?}"),
-        });
-        let expected = [
-            (1, None),
-            (2, Some(Refusal::TimedOut)),
-            (3, Some(Refusal::NoSpace)),
-        ];
-        assert_eq!(sent.collect::<Vec<_>>(), expected);
-        assert_eq!(waiting.others.size_bytes, 0);
-        assert!(waiting.push(Class::Bulk, block(2 * PEER_BULK_QUEUED_BYTES_MAX)));
-        assert!(!waiting.push(Class::Bulk, block(0)));
     }
 
     /// Goal: bytes leave in order, whatever pieces the kernel takes.

@@ -20,11 +20,11 @@ use kontiki_engine::base::url::Url;
 use kontiki_engine::base::{MemberId, ShardId};
 use kontiki_engine::raft::{Body, PeerIncarnations};
 use kontiki_engine::shard::event::{Admission, Greeting, PeerMessage};
+use kontiki_engine::shard::peer_queue::{PeerQueue, path_of};
 
 use super::hello::{Path, Refusal};
 use super::inbox::Inbox;
 use super::link::{Link, LinkShares, LinkTerms, LongFrame};
-use super::outgoing::{Waiting, is_renewal, path_of};
 use super::{TransportEvent, TransportStats};
 use crate::io::executor::Task;
 use crate::io::meters::{METERS, PeerMeters};
@@ -65,7 +65,7 @@ pub(super) struct Peer {
 /// The connections of one path.
 #[derive(Default)]
 struct Lane {
-    waiting: Rc<RefCell<Waiting>>,
+    waiting: Rc<RefCell<PeerQueue>>,
     dialed: Option<Rc<Link>>,
     accepted: Option<Rc<Link>>,
     /// Replaced connections that may still deliver, oldest first.
@@ -329,11 +329,8 @@ impl Table {
             self.stats.dropped_messages += 1;
             return;
         };
-        let (mut path, class) = path_of(&message);
         let prompt = &peer.lanes[lane_of(Path::Prompt)].waiting;
-        if is_renewal(&message) && !prompt.borrow().has_prompt_room(&message) {
-            path = Path::Ordered;
-        }
+        let (path, class) = path_of(&message, &prompt.borrow());
         let is_heartbeat = matches!(&message, PeerMessage::Raft { message, .. } if matches!(message.body, Body::Heartbeat(_)));
         let lane = match path {
             Path::Bulk => Some(&mut peer.lanes[lane_of(Path::Bulk)]),
