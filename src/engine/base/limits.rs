@@ -550,6 +550,8 @@ pub const POOL_THREADS_MAX: usize = 8;
 
 const _: () = assert!(4 * AUTH_BYTES_MAX <= CHECKPOINT_ROWS_BYTES_MAX);
 
+/// Size of its request or its response from which a write waits for its turn.
+pub const LARGE_WRITE_BYTES: u64 = 16 * KIB;
 /// Places above the limit of a queue of requests, for renewals and probes only.
 pub const URGENT_REQUESTS_MAX: usize = 16_384;
 /// Threshold of waiting writes at which renewals pass them. Fewer are evaluated within a few turns.

@@ -5,6 +5,7 @@
 pub mod advice;
 pub mod checksum;
 pub mod etcd_ids;
+pub mod fair_queue;
 mod hard_state;
 mod history;
 pub mod ids;

@@ -41,6 +41,7 @@ use self::group::consensus::has_others;
 use self::group::delays::Delays;
 pub use self::group::leaderless::LeaderLoss;
 use self::requests::Requests;
+pub use self::requests::bulk_writes::BulkLimits;
 pub use self::requests::deadlines::request_time_max;
 use self::requests::members::MembershipRules;
 use self::requests::origin::{Origin, Outgoing};
@@ -172,8 +173,6 @@ pub struct Shard {
     /// Reason why this member must not go on.
     end: Option<EndReason>,
     stopping: bool,
-    /// Set while the driver keeps the writes of clients in their queue.
-    holds_writes: bool,
     counts: figures::Counts,
     activity: Activity,
 }
@@ -278,7 +277,6 @@ impl Shard {
             notices: Vec::new(),
             end,
             stopping: false,
-            holds_writes: false,
             counts: figures::Counts::default(),
             activity: Activity::default(),
         }
@@ -309,12 +307,13 @@ impl Shard {
                     if self.concerns_all_shards(&request) {
                         self.spread(request);
                     } else {
-                        self.take_from_client(request);
+                        self.take_in_turn(request, &mut effects.answers, now);
                     }
                 }
             }
             Event::Answered(answer) => self.shard_answered(answer),
             Event::CommitDurable(commit) => {
+                self.storage.sync.measure(now);
                 let durable = self.storage.commit_durable(commit);
                 if durable.hard_state {
                     self.raft
@@ -377,6 +376,7 @@ impl Shard {
                 self.tick_sharding(now);
                 self.tick_v2(now);
                 self.expire(now);
+                self.requests.bulk.expire(&mut effects.answers, now);
             }
             Event::LogIdle => {
                 if self.storage.log.needs_seal() {
@@ -398,21 +398,26 @@ impl Shard {
                 // Refused unless it leads, a successor exists and no hand-over is under way.
                 let _handing_over = self.raft.transfer_leader(None, now);
             }
-            Event::Stop => self.stopping = true,
+            Event::Stop => {
+                self.take_bulk_writes(true, now);
+                self.stopping = true;
+            }
         }
         self.upkeep(now, steps, effects);
     }
 
     /// Ends a turn, which is any number of events: sends the held messages that are due. Returns the time by which the
-    /// driver must end another turn, with or without an event.
+    /// driver must run another turn, with or without an event.
     pub fn end_turn(&mut self, now: Instant, effects: &mut Effects) -> Option<Instant> {
         if self.is_fenced() {
             return None;
         }
         self.requests.announcement.end_turn();
         self.group.release_recent(&self.raft);
-        self.group
-            .release_held(&self.raft, now, &mut effects.messages)
+        let held = self
+            .group
+            .release_held(&self.raft, now, &mut effects.messages);
+        held.into_iter().chain(self.requests.rounds.due).min()
     }
 
     fn take_from_client(&mut self, asked: ClientRequest) {
@@ -528,6 +533,7 @@ impl Shard {
     /// Writes, reads, reclaim and checkpoints share the turn, so none stops the others for longer than a turn.
     fn upkeep(&mut self, now: Instant, steps: &mut Steps, effects: &mut Effects) {
         self.flush_consensus(now);
+        self.take_bulk_writes(false, now);
         self.identify_waiting();
         let [for_reclaim, for_checkpoint, for_reads] = self.reserve_steps(steps);
         self.advance_head(now, steps);
@@ -551,7 +557,9 @@ impl Shard {
         self.drive_log(now, effects);
         self.release();
         self.ask_root();
+        let earlier = effects.answers.len();
         self.deliver(now, effects);
+        self.requests.bulk.observe(&effects.answers[earlier..], now);
     }
 
     /// Carries out the decisions of consensus.

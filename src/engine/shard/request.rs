@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::figures::Figures;
 use super::sharding::root::{RootQuestion, RootView};
+use super::size::request_bytes;
 use super::state::migration::{Migration, MigrationRefusal, MigrationStep};
 use crate::base::timeouts::{TimeoutPolicy, TimeoutStatus};
 use crate::base::{ClusterId, Index, Instant, LeaseId, MemberId, ShardId, Term};
@@ -48,6 +49,20 @@ pub struct ClientRequest {
 }
 
 impl ClientRequest {
+    /// Returns the size by which a write takes turns, and zero for other requests. The steps of a migration must keep
+    /// their order.
+    pub fn write_bytes(&self) -> u64 {
+        match &self.request {
+            Request::Write(
+                write @ (WriteRequest::Put(_)
+                | WriteRequest::DeleteRange(_)
+                | WriteRequest::Txn(_)
+                | WriteRequest::V2(_)),
+            ) => request_bytes(write).max(self.booked_bytes.unwrap_or(0).into()),
+            _ => 0,
+        }
+    }
+
     /// Returns whether this is a renewal or a probe. If overload refused these, leases would end and members be restarted.
     pub fn is_urgent(&self) -> bool {
         match &self.request {

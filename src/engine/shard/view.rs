@@ -47,12 +47,6 @@ impl Shard {
             && self.state.cluster.members_at_head().count() > 1
     }
 
-    /// Returns whether this leader writes so often that writes gain by waiting for each other.
-    #[must_use]
-    pub fn is_busy(&self, now: Instant) -> bool {
-        self.group.traffic.is_busy(now)
-    }
-
     pub(super) fn can_read(&self) -> bool {
         (self.requests.reads.has_work() || self.has_due_v2_waiters())
             && self.has_auth()
@@ -62,7 +56,10 @@ impl Shard {
     fn has_awaited_work(&self) -> bool {
         self.has_job()
             || self.state.applier.has_work()
-            || (!self.requests.writes.is_empty() && self.may_evaluate() && !self.holds_writes)
+            || (!self.requests.writes.is_empty()
+                && self.may_evaluate()
+                && !self.requests.rounds.is_holding)
+            || self.requests.bulk.is_due()
             || self.can_read()
             || self.can_follow_root() && self.may_evaluate()
             || self.can_identify()
@@ -111,7 +108,7 @@ impl Shard {
     /// Returns whether no request is pending.
     #[must_use]
     pub fn is_answered(&self) -> bool {
-        self.requests.pending.is_empty()
+        self.requests.pending.is_empty() && self.requests.bulk.is_empty()
     }
 
     /// Whether everything that was appended is durable and sealed, as far as the disk has room.

@@ -3,7 +3,6 @@
 //! All cores draw on one budget. Each core counts exactly, and tells the others in steps, so that a small call touches no
 //! shared cache line for writing. [`Budget::admits`] is the only test for room, and [`Held`] the only way to book bytes.
 
-pub(crate) mod fair_queue;
 pub(crate) mod fairness;
 pub(crate) mod semaphore;
 

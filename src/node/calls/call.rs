@@ -1,6 +1,7 @@
 //! One gRPC call, and what it waits for.
 
 use bytes::{Buf, Bytes};
+use kontiki_engine::base::fair_queue::Turn;
 use kontiki_engine::base::{Instant, LeaseId, ShardId};
 use kontiki_engine::keyspace::request::RangeRequest;
 use kontiki_engine::shard::LeaderLoss;
@@ -11,7 +12,6 @@ use kontiki_etcd::api::method::{Method, Recipe, Shape};
 use super::backups::{Output, Running};
 use super::large::LargeResponse;
 use super::recipes::Handle;
-use crate::budget::fair_queue::Turn;
 use crate::budget::{Held, Share};
 use crate::io::mailbox::Receiver;
 use crate::limits::EDGE_CALL_BYTES;

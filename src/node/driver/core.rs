@@ -16,15 +16,14 @@ use std::time::Duration;
 use kontiki_engine::base::limits::{MEMORY_MEASURE_IDLE, MIB, SEAL_IDLE, STOP_SECONDS_MAX};
 use kontiki_engine::base::{CoreId, Instant, ShardId};
 use kontiki_engine::keyspace::steps::Steps;
-use kontiki_engine::shard::Shard;
 use kontiki_engine::shard::event::{
     Answer, ClientRequest, Effects, EndReason, Event, LogEffect, Notice, Refusal,
 };
 use kontiki_engine::shard::feed::Feed;
+use kontiki_engine::shard::{BulkLimits, Shard};
 use kontiki_engine::wal::{self, SegmentSequence};
 
 use super::active::LogBytes;
-use super::bulk_writes::{BulkWrites, return_unbooked};
 use super::checkpoint_reserve::CheckpointReserve;
 use super::demand::{Demand, Offer};
 use super::group::{Group, Peers};
@@ -34,7 +33,6 @@ use super::router::{Doorbell, Outbound, Router, Session};
 use super::scrub::Scrubbed;
 use super::tick::Tick;
 use super::timing::Timing;
-use super::write_rounds::WriteRounds;
 use crate::datadir::checkpoint::{CheckpointResponse, CheckpointThread};
 use crate::datadir::log::{LogDone, LogJob, LogWriter};
 use crate::datadir::removed;
@@ -159,8 +157,6 @@ pub struct Turns {
     /// Segments to recycle that the disk thread has not accepted yet, oldest first.
     needless: VecDeque<PathBuf>,
     tick: Tick,
-    rounds: WriteRounds,
-    bulk: BulkWrites,
     last_write: Instant,
     pause: Option<Sleep>,
     /// Responses for other cores, gathered over a turn. Ends with the last core that has any.
@@ -193,6 +189,10 @@ impl Turns {
     pub fn new(mut core: ShardCore, peers: Box<dyn Peers>) -> Turns {
         core.shard.report_to(core.stats.activity.clone());
         core.shard.set_log_room(core.disk.room_bytes());
+        core.shard.set_bulk_limits(BulkLimits {
+            waiting_bytes_max: core.client_bytes_max,
+            ..BulkLimits::default()
+        });
         let group = Group::new(peers, core.clock, core.log_directory.clone());
         Turns {
             gathered: Gathered::default(),
@@ -201,8 +201,6 @@ impl Turns {
             session: core.router.open(),
             needless: VecDeque::new(),
             tick: Tick::default(),
-            rounds: WriteRounds::default(),
-            bulk: BulkWrites::new(core.client_bytes_max),
             last_write: Instant::default(),
             pause: None,
             outgoing: Vec::new(),
@@ -309,7 +307,7 @@ impl Turns {
             gathered.requests.append(&mut batch);
             core.stats.count_mail();
         }
-        ready |= !gathered.requests.is_empty() || self.bulk.is_due();
+        ready |= !gathered.requests.is_empty();
         ready |= self
             .session
             .poll_answers(cx, &mut gathered.answers)
@@ -327,7 +325,6 @@ impl Turns {
             ready = true;
         }
         ready |= self.tick.poll_overdue(cx);
-        ready |= self.rounds.poll_due(cx);
         ready |= self.group.poll_gather(cx);
         if self.group.poll_deadline(cx) {
             gathered.deadline = true;
@@ -356,24 +353,7 @@ impl Turns {
             &self.core.shard,
             self.core.demand.has_watches(self.core.shard.id()),
         );
-        let is_stopping = self.core.ending.stopping.get();
-        return_unbooked(
-            &mut self.gathered.requests,
-            self.core.shard.keyspace(),
-            &mut self.effects.answers,
-        );
-        let rejected = self
-            .bulk
-            .exchange(&mut self.gathered.requests, is_stopping, now);
-        if !(rejected.is_empty() && self.effects.answers.is_empty()) {
-            self.effects.answers.extend(rejected);
-            self.perform();
-        }
-        let waiting = self.core.shard.queued_write_count();
-        let holds_writes = self.rounds.may_hold(waiting)
-            && self.core.shard.is_busy(now)
-            && self.core.shard.is_replicating();
-        self.core.shard.hold_writes(holds_writes);
+        self.core.shard.begin_turn(now);
         let mut steps = self
             .core
             .shard
@@ -382,7 +362,7 @@ impl Turns {
         // Before the completion of the last commit, so that the next commit contains these requests and entries.
         self.hand_in_messages(now, steps);
         // Also before it, for the same reason.
-        let holds_writes = holds_writes && !self.release_writes(now);
+        self.release_writes(now);
         self.hand_in_log(now, steps);
         self.hand_in_checkpoints(now, steps);
         self.hand_in_periodic(tick, now, steps);
@@ -397,10 +377,8 @@ impl Turns {
                 self.hand_in(Event::Continue, now, &mut self.core.shard.turn_steps(0));
             }
         }
-        if holds_writes {
-            // The leader's own sync may have committed the entries.
-            self.release_writes(now);
-        }
+        // The leader's own sync may have committed the entries.
+        self.release_writes(now);
         let shard = &self.core.shard;
         let (term, loss) = (shard.raft().term(), shard.leader_loss());
         self.core.leaders.observe(shard.id(), term, loss, now);
@@ -500,7 +478,6 @@ impl Turns {
             if tick {
                 self.measure_memory(now);
                 self.core.shard.set_log_room(self.core.disk.room_bytes());
-                self.bulk.expire(&mut self.effects.answers, now);
                 let retransmission_ms = crate::io::retransmission::shortest_ms();
                 self.core.shard.set_retransmission_ms(retransmission_ms);
             }
@@ -589,21 +566,10 @@ impl Turns {
         self.core.shard.is_answered() && !self.core.writer.is_busy()
     }
 
-    /// Lets the shard evaluate the writes that it holds, unless they are to wait for more. Returns whether it does.
-    fn release_writes(&mut self, now: Instant) -> bool {
-        let shard = &mut self.core.shard;
-        let waiting = shard.queued_write_count();
-        let may_wait = waiting * usize::from(shard.is_replicating());
-        if self.rounds.holds(may_wait, self.timing.last_sync, now) {
-            return false;
-        }
-        shard.hold_writes(false);
-        if waiting > 0 {
-            // Other work may have used the steps of this turn while the writes were held.
-            let mut steps = shard.turn_steps(waiting);
+    fn release_writes(&mut self, now: Instant) {
+        if let Some(mut steps) = self.core.shard.release_writes(now) {
             self.hand_in(Event::Continue, now, &mut steps);
         }
-        true
     }
 
     /// Measures the process's memory if the last figure may be stale. A measurement costs as much as a put.
@@ -650,7 +616,6 @@ impl Turns {
         self.timing.note_event(&event, &self.core.shard, now);
         self.core.shard.handle(event, now, steps, &mut self.effects);
         self.timing.note_effects(&self.effects, now);
-        self.bulk.observe(&self.effects.answers, now);
         self.perform();
     }
 

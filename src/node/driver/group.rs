@@ -91,7 +91,7 @@ pub(super) struct Group {
     others: Vec<(MemberId, Vec<String>)>,
     /// Timer that fires at the shard's next deadline or earlier.
     deadline: Option<(Instant, Sleep)>,
-    /// Timer for the messages that the shard holds.
+    /// Timer for the writes and messages that the shard holds.
     held_due: Option<Sleep>,
     announcer: Announcer,
     /// Whether this member was removed.

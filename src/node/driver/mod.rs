@@ -5,7 +5,6 @@
 
 pub mod active;
 mod announce;
-mod bulk_writes;
 mod checkpoint_reserve;
 pub mod core;
 pub mod demand;
@@ -20,4 +19,3 @@ pub mod router;
 pub mod scrub;
 mod tick;
 mod timing;
-mod write_rounds;

@@ -1,7 +1,6 @@
 //! Durations between the effects of a shard and the events that end them, for the metrics.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use kontiki_engine::base::{Index, Instant, MemberId};
 use kontiki_engine::checkpoint::Source;
@@ -16,8 +15,6 @@ use crate::io::meters::{METERS, TransferMeters};
 #[derive(Default)]
 pub(super) struct Timing {
     commit: Instant,
-    /// Duration of the last commit.
-    pub(super) last_sync: Duration,
     checkpoint: Instant,
     checkpoint_sync: (Instant, Source),
     /// Last floor that was seen, and the beginning of reclaim while it lasts.
@@ -132,7 +129,6 @@ impl Timing {
         let seconds = |began| now.since(began).as_secs_f64();
         match event {
             Event::CommitDurable(commit) => {
-                self.last_sync = now.since(self.commit);
                 METERS.log_sync.observe(seconds(self.commit));
                 METERS.log_write.observe(seconds(self.commit));
                 METERS.log_bytes.add(commit.bytes().len() as i64);

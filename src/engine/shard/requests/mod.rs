@@ -6,6 +6,7 @@
 mod announcement;
 pub(crate) mod auth;
 pub(crate) mod backups;
+pub(crate) mod bulk_writes;
 pub(crate) mod changes;
 mod cut_writes;
 pub(crate) mod deadlines;
@@ -21,12 +22,14 @@ mod roll_call;
 pub mod size;
 mod v2;
 pub(crate) mod waiters;
+mod write_rounds;
 pub(crate) mod writes;
 
 use std::collections::VecDeque;
 
 use self::announcement::Announcement;
 use self::auth::{Checks, Unidentified};
+use self::bulk_writes::BulkWrites;
 use self::forwards::Forwards;
 use self::forwards::overdue::ClosedForwards;
 use self::lag::DelayedReads;
@@ -36,6 +39,7 @@ use self::pending::{Awaits, Pending, PendingRequest, RequestKey};
 use self::reads::Reads;
 use self::v2::V2Requests;
 use self::waiters::{Teller, Waiter, Waiters};
+use self::write_rounds::WriteRounds;
 use self::writes::{QueuedWrite, Writes};
 use super::activity::{Kind, Work};
 use super::event::{Caller, WriteRequest};
@@ -44,6 +48,8 @@ use crate::base::{Index, Instant, MemberId, Term};
 
 /// Pending requests and their work.
 pub(crate) struct Requests {
+    /// Large writes that wait for their turn. They are not in `pending` yet.
+    pub(crate) bulk: BulkWrites,
     pub(crate) pending: Pending,
     /// Requests whose token is not known yet.
     pub(crate) unidentified: VecDeque<Unidentified>,
@@ -52,6 +58,7 @@ pub(crate) struct Requests {
     pub(crate) checks: Checks,
     /// Writes that wait for evaluation, here or at the leader.
     pub(crate) writes: Writes,
+    pub(crate) rounds: WriteRounds,
     pub(crate) announcement: Announcement,
     /// Description of the write that began last.
     pub(crate) work: Work,
@@ -80,11 +87,13 @@ impl Requests {
     /// No request yet. `seed` is another one at each start of the member.
     pub(crate) fn new(seed: u64) -> Requests {
         Requests {
+            bulk: BulkWrites::default(),
             pending: Pending::default(),
             unidentified: VecDeque::new(),
             early_writes: Vec::new(),
             checks: Checks::default(),
             writes: Writes::default(),
+            rounds: WriteRounds::default(),
             announcement: Announcement::default(),
             work: Kind::Entries.into(),
             job: None,

@@ -141,11 +141,6 @@ impl Shard {
             && self.raft.uncommitted_bytes() < SHARD_UNCOMMITTED_BYTES_MAX
     }
 
-    /// Keeps the writes of clients in their queue, or lets them go with the next event. Without effect on a follower.
-    pub fn hold_writes(&mut self, holds: bool) {
-        self.holds_writes = holds;
-    }
-
     /// Applies what the log holds, and evaluates writes in order behind it, for what `steps` allow.
     pub(in crate::shard) fn evaluate_writes(&mut self, steps: &mut Steps) {
         if self.requests.job.is_some() {
@@ -175,7 +170,9 @@ impl Shard {
             }
             // Writes of clients alternate with the shard's own work.
             self.requests.work = Kind::Entries.into();
-            has_done_own = (!has_done_own || self.requests.writes.is_empty() || self.holds_writes)
+            has_done_own = (!has_done_own
+                || self.requests.writes.is_empty()
+                || self.requests.rounds.is_holding)
                 && (self.end_lease(steps)
                     || self.checkpoint_leases(steps)
                     || self.follow_root(steps)
@@ -184,7 +181,7 @@ impl Shard {
                 steps.take_many(WRITE_STEPS);
                 continue;
             }
-            if self.holds_writes || !self.prepare_first_write(steps) {
+            if self.requests.rounds.is_holding || !self.prepare_first_write(steps) {
                 break;
             }
             self.requests.writes.prefetch(&self.state.keyspace);

@@ -19,6 +19,8 @@ const REPORT_INTERVAL: Duration = Duration::from_mins(1);
 #[derive(Debug, Default)]
 pub(crate) struct SyncWatch {
     under_way: Option<Sync>,
+    /// Duration of the last commit.
+    pub(crate) last_commit: Duration,
     /// Time of the last report of a stall.
     reported_at: Option<Instant>,
 }
@@ -38,6 +40,13 @@ struct Sync {
 }
 
 impl SyncWatch {
+    /// Measures the commit that has just become durable.
+    pub(crate) fn measure(&mut self, now: Instant) {
+        if let Some(sync) = &self.under_way {
+            self.last_commit = now.since(sync.began);
+        }
+    }
+
     /// Notes that the disk has completed the request.
     pub(crate) fn end(&mut self) {
         self.under_way = None;

@@ -342,6 +342,12 @@ impl Driver {
         assert!(self.may_end || self.ended.is_none(), "{:?}", self.ended);
     }
 
+    /// Makes a leader busy with puts of the key `z`. It then holds writes until the test releases them.
+    pub(crate) fn hold_writes(&mut self) {
+        self.ask(vec![put("z", ""); 10]);
+        self.shard.begin_turn(self.now);
+    }
+
     /// All events that are handed in until its end share a turn.
     pub(crate) fn begin_turn(&mut self) {
         self.steps = Some(Steps::new(SLICE_STEPS_MAX));

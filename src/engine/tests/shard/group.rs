@@ -265,13 +265,14 @@ fn old_leader_follows() {
 fn held_writes() {
     let mut group = Group::start(3, 1 << 20);
     let leader = group.leader();
-    group.member(leader).shard.hold_writes(true);
+    group.member(leader).hold_writes();
     let puts = ["a", "b"].map(|key| group.ask(leader, put(key, "1")));
-    assert_eq!(group.contents(leader), []);
-    let shard = &mut group.member(leader).shard;
+    group.settle();
+    assert_eq!(group.contents(leader), [pair("z", "")]);
+    let Driver { shard, now, .. } = group.member(leader);
     assert!(!shard.has_work() && !shard.is_replicating() && !shard.is_dormant());
     assert_eq!(shard.queued_write_count(), 2);
-    shard.hold_writes(false);
+    assert!(shard.release_writes(*now).is_some());
     group.member(leader).hand_in(Event::Continue);
     assert!(group.member(leader).shard.is_replicating());
     group.settle();

@@ -9,7 +9,7 @@ use kontiki_engine::shard::event::{
 };
 
 use crate::cluster::{Cluster, assert_renewed, renewal};
-use crate::driver::put;
+use crate::driver::{Driver, put};
 use crate::failover::has_entries;
 use crate::never_true;
 
@@ -96,15 +96,15 @@ fn late_forward_is_refused() {
 #[test]
 fn queued_forward_is_not_repeated() {
     let (mut cluster, leader, follower) = start(FeatureLevel::NEWEST);
-    cluster.group.member(leader).shard.hold_writes(true);
+    cluster.group.member(leader).hold_writes();
     let queued = cluster.group.ask(follower, put("k", "v"));
     cluster.run(10);
     intercept(&mut cluster);
     let lost = cluster.group.ask(follower, put("k", "v"));
     cluster.run(3_000);
-    let shard = &mut cluster.group.member(leader).shard;
+    let Driver { shard, now, .. } = cluster.group.member(leader);
     assert_eq!(shard.queued_write_count(), 1);
-    shard.hold_writes(false);
+    assert!(shard.release_writes(*now).is_some());
     for write in [queued, lost] {
         cluster.wait(follower, write).0.unwrap();
     }

@@ -10,6 +10,7 @@ use kontiki_engine::keyspace::request::{
 };
 use kontiki_engine::keyspace::steps::{PUT_STEPS, RECLAIM_STEPS, SWEEP_STEPS};
 use kontiki_engine::keyspace::{KEY_OVERHEAD_BYTES, VERSION_OVERHEAD_BYTES};
+use kontiki_engine::shard::BulkLimits;
 use kontiki_engine::shard::checkpoints::CheckpointLimits;
 use kontiki_engine::shard::event::{Answer, Event, Request, Response, WriteRequest};
 use kontiki_engine::shard::{AutoCompaction, Settings};
@@ -123,6 +124,11 @@ fn compact(revision: u64, physical: bool) -> Request {
 /// A member with every key, and requests waiting.
 fn busy(settings: Settings, load: &mut Load) -> Driver {
     let mut driver = Driver::start(Disk::default(), settings);
+    // The turns must be full, and compactions must not pass the large transactions.
+    driver.shard.set_bulk_limits(BulkLimits {
+        large_bytes: u32::MAX.into(),
+        ..BulkLimits::default()
+    });
     driver.ask(load.fill());
     driver.settle();
     driver.answers.clear();

@@ -7,6 +7,7 @@
 use std::pin::Pin;
 use std::task::Context;
 
+use kontiki_engine::base::fair_queue::FairQueue;
 use kontiki_engine::shard::event::{Refusal, Response};
 use kontiki_engine::shard::size::answer_bytes;
 use kontiki_etcd::api::convert::FRAME_PREFIX_BYTES;
@@ -14,7 +15,6 @@ use kontiki_etcd::api::method;
 use kontiki_etcd::api::{large, status};
 
 use super::{CALLS_FULL, Calls, LISTINGS_FULL, Sink, WRITES_FULL};
-use crate::budget::fair_queue::FairQueue;
 use crate::budget::fairness::Place;
 use crate::budget::{Share, Urgency};
 use crate::calls::call::{Question, Queued, State};

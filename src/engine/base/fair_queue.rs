@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 
 /// Place in a queue: the bytes that the item's flow will have sent, and the number of its arrival.
-pub(crate) type Turn = (u64, u64);
+pub type Turn = (u64, u64);
 
 /// Sender and class of size.
 type Flow = (u64, u32);
 
-pub(crate) struct FairQueue<T> {
+pub struct FairQueue<T> {
     items: BTreeMap<Turn, (Flow, T)>,
     /// Turn of the last item of each flow that has any.
     flows: BTreeMap<Flow, u64>,
@@ -32,7 +32,7 @@ impl<T> Default for FairQueue<T> {
 }
 
 impl<T> FairQueue<T> {
-    pub(crate) fn push(&mut self, sender: u64, size: u64, item: T) -> Turn {
+    pub fn push(&mut self, sender: u64, size: u64, item: T) -> Turn {
         let flow = (sender, size_class(size));
         let last = self.flows.entry(flow).or_insert(self.served);
         *last += size;
@@ -43,13 +43,13 @@ impl<T> FairQueue<T> {
     }
 
     /// Serves the next item.
-    pub(crate) fn pop(&mut self) -> Option<T> {
+    pub fn pop(&mut self) -> Option<T> {
         let turn = *self.items.keys().next()?;
         self.served = turn.0;
         self.remove(turn)
     }
 
-    pub(crate) fn remove(&mut self, turn: Turn) -> Option<T> {
+    pub fn remove(&mut self, turn: Turn) -> Option<T> {
         let (flow, item) = self.items.remove(&turn)?;
         if self.flows.get(&flow) == Some(&turn.0) {
             self.flows.remove(&flow);
@@ -58,21 +58,21 @@ impl<T> FairQueue<T> {
     }
 
     /// Returns the items in the order of their turns.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (Turn, &T)> {
+    pub fn iter(&self) -> impl Iterator<Item = (Turn, &T)> {
         self.items.iter().map(|(turn, (_, item))| (*turn, item))
     }
 
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.items.len()
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.items.is_empty()
     }
 }
 
 /// Sizes of one class differ by less than a factor of four.
-pub(crate) fn size_class(size: u64) -> u32 {
+pub fn size_class(size: u64) -> u32 {
     size.max(1).ilog2() / 2
 }
 

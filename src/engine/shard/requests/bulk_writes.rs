@@ -1,35 +1,33 @@
-//! Turns of large writes in front of a shard, so that a small write or a renewal never waits behind many of them.
+//! Turns of large writes in front of the queue of writes, so that a small write never waits behind many of them.
 //!
 //! A window limits their bytes from here to the response: in the shard's queue, in forwards, in the log and on the way
 //! to the followers. It grows while that adds little latency, so a slow disk or a long link stays busy. Waiting writes
-//! take turns by bytes. Pure: time is an argument.
+//! take turns by bytes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kontiki_engine::base::Instant;
-use kontiki_engine::base::limits::{
-    KIB, MIB, PEER_CLIENT_QUEUED_BYTES_MAX, WRITE_RESPONSE_BYTES_MAX,
+use super::size::returned_bytes;
+use crate::base::Instant;
+use crate::base::fair_queue::{FairQueue, size_class};
+use crate::base::limits::{
+    LARGE_WRITE_BYTES, PEER_CLIENT_QUEUED_BYTES_MAX, SHARD_MEMBERS_WRITES_BYTES_MAX,
+    WRITE_RESPONSE_BYTES_MAX,
 };
-use kontiki_engine::keyspace::Keyspace;
-use kontiki_engine::shard::event::{Answer, ClientRequest, Refusal, Request, Ticket, WriteRequest};
-use kontiki_engine::shard::size::{request_bytes, returned_bytes};
+use crate::shard::Shard;
+use crate::shard::event::{Answer, ClientRequest, Refusal, Request, Ticket};
 
-use crate::budget::fair_queue::{FairQueue, size_class};
-
-/// Size of its request or its response from which a write is large.
-const LARGE_BYTES: u64 = 16 * KIB;
 /// Limit of the window. It is soft by one write. The responses to its writes fit into the leader's queue for a follower.
 const WINDOW_BYTES_MAX: u64 = PEER_CLIENT_QUEUED_BYTES_MAX as u64 / 8 * 7;
 /// Window while these are the only writes. The log and the links work on one write while the next arrives.
 const ALONE: Tuning = Tuning {
-    bytes_min: 2 * MIB,
+    writes_min: 128,
     latency_percent: 300,
     latency_slack: Duration::from_millis(5),
 };
 /// Window while other writes wait behind these, at any member.
 const SHARED: Tuning = Tuning {
-    bytes_min: 512 * KIB,
+    writes_min: 32,
     latency_percent: 150,
     latency_slack: Duration::from_millis(2),
 };
@@ -42,24 +40,42 @@ const IDLE: Duration = Duration::from_secs(1);
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
 struct Tuning {
-    bytes_min: u64,
+    /// Smallest window, in units of [`BulkLimits::large_bytes`].
+    writes_min: u64,
     /// The window grows while a write takes less than this part of the shortest latency, plus the slack.
     latency_percent: u32,
     latency_slack: Duration,
 }
 
+/// Limits for the large writes of a member's clients.
+#[derive(Clone, Copy, Debug)]
+pub struct BulkLimits {
+    /// Size of its request or its response from which a write is large.
+    pub large_bytes: u64,
+    /// Limit of the waiting writes. The memory budget does not count those of closed connections.
+    pub waiting_bytes_max: u64,
+}
+
+impl Default for BulkLimits {
+    fn default() -> BulkLimits {
+        BulkLimits {
+            large_bytes: LARGE_WRITE_BYTES,
+            waiting_bytes_max: SHARD_MEMBERS_WRITES_BYTES_MAX,
+        }
+    }
+}
+
 /// Large writes of this member's clients.
 #[derive(Default)]
-pub(super) struct BulkWrites {
+pub(crate) struct BulkWrites {
+    limits: BulkLimits,
     /// Writes with their sizes and times of arrival.
     waiting: FairQueue<(ClientRequest, u64, Instant)>,
     waiting_bytes: u64,
-    /// Limit of these bytes. The memory budget does not count the writes of closed connections.
-    waiting_bytes_max: u64,
     /// Time for which the last write has waited for its turn.
     last_wait: Duration,
-    /// Size and start of each write that the shard has.
-    in_flight: BTreeMap<[u32; 4], (u64, Instant)>,
+    /// Size and start of each write in the window.
+    in_flight: BTreeMap<Ticket, (u64, Instant)>,
     in_flight_bytes: u64,
     /// Bytes of the window above its minimum.
     growth_bytes: u64,
@@ -72,62 +88,49 @@ pub(super) struct BulkWrites {
 }
 
 impl BulkWrites {
-    pub(super) fn new(waiting_bytes_max: u64) -> BulkWrites {
-        BulkWrites {
-            waiting_bytes_max,
-            ..BulkWrites::default()
-        }
+    pub(crate) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
     }
 
     /// Returns whether a waiting write has room in the window.
-    pub(super) fn is_due(&self) -> bool {
+    pub(crate) fn is_due(&self) -> bool {
         !self.waiting.is_empty()
-            && self.in_flight_bytes < self.tuning().bytes_min + self.growth_bytes
+            && self.in_flight_bytes
+                < self.tuning().writes_min * self.limits.large_bytes + self.growth_bytes
     }
 
-    /// Takes the large writes out of `requests`, and appends those whose turn it is. `is_stopping` appends all. Returns
-    /// the responses to rejected writes.
-    pub(super) fn exchange(
-        &mut self,
-        requests: &mut Vec<ClientRequest>,
-        is_stopping: bool,
-        now: Instant,
-    ) -> Vec<Answer> {
-        let mut rejected = Vec::new();
-        for request in requests.extract_if(.., |request| size_of_write(request) >= LARGE_BYTES) {
-            if self.waiting_bytes >= self.waiting_bytes_max {
-                rejected.push(Answer::refused(request.ticket, Refusal::TooManyRequests));
-                continue;
-            }
-            let size = size_of_write(&request);
-            self.waiting_bytes += size;
-            let connection =
-                u64::from(request.ticket.core) << 32 | u64::from(request.ticket.connection);
-            self.waiting.push(connection, size, (request, size, now));
+    /// Queues a write, or rejects it.
+    fn push(&mut self, request: ClientRequest, answers: &mut Vec<Answer>, now: Instant) {
+        let (ticket, size) = (request.ticket, request.write_bytes());
+        if self.waiting_bytes >= self.limits.waiting_bytes_max {
+            return answers.push(Answer::refused(ticket, Refusal::TooManyRequests));
         }
-        while (self.is_due() || is_stopping)
-            && let Some((request, size, arrived)) = self.waiting.pop()
-        {
-            if self.in_flight.is_empty() && now.since(self.last_response) >= IDLE {
-                (self.latencies_min, self.growth_bytes) = Default::default();
-            }
-            self.last_wait = now.since(arrived);
-            self.waiting_bytes -= size;
-            let replaced = self.in_flight.insert(key(request.ticket), (size, now));
-            self.in_flight_bytes += size;
-            self.in_flight_bytes -= replaced.map_or(0, |(size, _)| size);
-            requests.push(request);
+        self.waiting_bytes += size;
+        let connection = u64::from(ticket.core) << 32 | u64::from(ticket.connection);
+        self.waiting.push(connection, size, (request, size, now));
+    }
+
+    /// Moves the next write into the window.
+    fn pop(&mut self, now: Instant) -> Option<ClientRequest> {
+        let (request, size, arrived) = self.waiting.pop()?;
+        self.waiting_bytes -= size;
+        if self.in_flight.is_empty() && now.since(self.last_response) >= IDLE {
+            (self.latencies_min, self.growth_bytes) = Default::default();
         }
-        rejected
+        self.last_wait = now.since(arrived);
+        let replaced = self.in_flight.insert(request.ticket, (size, now));
+        self.in_flight_bytes += size;
+        self.in_flight_bytes -= replaced.map_or(0, |(size, _)| size);
+        Some(request)
     }
 
     /// Notes responses of the shard.
-    pub(super) fn observe(&mut self, answers: &[Answer], now: Instant) {
+    pub(crate) fn observe(&mut self, answers: &[Answer], now: Instant) {
         if self.in_flight.is_empty() {
             return;
         }
         for answer in answers {
-            let Some((size, began)) = self.in_flight.remove(&key(answer.ticket)) else {
+            let Some((size, began)) = self.in_flight.remove(&answer.ticket) else {
                 continue;
             };
             self.in_flight_bytes -= size;
@@ -143,7 +146,7 @@ impl BulkWrites {
     }
 
     /// Responds to the waiting writes whose deadline has passed.
-    pub(super) fn expire(&mut self, answers: &mut Vec<Answer>, now: Instant) {
+    pub(crate) fn expire(&mut self, answers: &mut Vec<Answer>, now: Instant) {
         let late = self.waiting.iter().filter(|(_, it)| it.0.deadline <= now);
         for turn in Vec::from_iter(late.map(|(turn, _)| turn)) {
             let (request, size, _) = self.waiting.remove(turn).expect("it was just found");
@@ -172,51 +175,49 @@ impl BulkWrites {
         {
             self.growth_bytes = self.growth_bytes.saturating_sub(size / 2);
         } else if !self.waiting.is_empty() {
-            self.growth_bytes =
-                (self.growth_bytes + size / 2).min(WINDOW_BYTES_MAX - ALONE.bytes_min);
+            let growth_max =
+                WINDOW_BYTES_MAX.saturating_sub(ALONE.writes_min * self.limits.large_bytes);
+            self.growth_bytes = (self.growth_bytes + size / 2).min(growth_max);
         }
     }
 }
 
-/// Sends back the writes whose large responses have no memory yet. After its evaluation, a write can no longer wait for that.
-pub(super) fn return_unbooked(
-    requests: &mut Vec<ClientRequest>,
-    keyspace: &Keyspace,
-    answers: &mut Vec<Answer>,
-) {
-    requests.retain(|request| {
-        let (Some(0), Request::Write(write)) = (request.booked_bytes, &request.request) else {
-            return true;
-        };
-        let size = returned_bytes(write, keyspace);
-        if size >= LARGE_BYTES {
+impl Shard {
+    /// Sets the limits, before the first request.
+    pub fn set_bulk_limits(&mut self, limits: BulkLimits) {
+        self.requests.bulk.limits = limits;
+    }
+
+    /// Takes a request of a client, or lets it wait for its turn.
+    pub(in crate::shard) fn take_in_turn(
+        &mut self,
+        request: ClientRequest,
+        answers: &mut Vec<Answer>,
+        now: Instant,
+    ) {
+        let large_bytes = self.requests.bulk.limits.large_bytes;
+        // After its evaluation, a write can no longer wait for the memory of its response.
+        if let (Some(0), Request::Write(write)) = (request.booked_bytes, &request.request)
+            && let size = returned_bytes(write, &self.state.keyspace)
+            && size >= large_bytes
+        {
             let refusal = Refusal::NeedsRoom(size.min(WRITE_RESPONSE_BYTES_MAX) as u32);
             answers.push(Answer::refused(request.ticket, refusal));
+        } else if request.write_bytes() >= large_bytes && !self.stopping {
+            self.requests.bulk.push(request, answers, now);
+        } else {
+            self.take_from_client(request);
         }
-        size < LARGE_BYTES
-    });
-}
-
-/// Returns zero for other requests. The steps of a migration must keep their order.
-fn size_of_write(request: &ClientRequest) -> u64 {
-    match &request.request {
-        Request::Write(
-            write @ (WriteRequest::Put(_)
-            | WriteRequest::DeleteRange(_)
-            | WriteRequest::Txn(_)
-            | WriteRequest::V2(_)),
-        ) => request_bytes(write).max(request.booked_bytes.unwrap_or(0).into()),
-        _ => 0,
     }
-}
 
-fn key(ticket: Ticket) -> [u32; 4] {
-    [
-        ticket.core,
-        ticket.connection,
-        ticket.generation,
-        ticket.request,
-    ]
+    /// Takes the writes whose turn it is, or all of them.
+    pub(in crate::shard) fn take_bulk_writes(&mut self, takes_all: bool, now: Instant) {
+        while (takes_all || self.requests.bulk.is_due())
+            && let Some(request) = self.requests.bulk.pop(now)
+        {
+            self.take_from_client(request);
+        }
+    }
 }
 
 #[cfg(test)]
@@ -224,10 +225,11 @@ mod tests {
     use std::collections::VecDeque;
 
     use bytes::Bytes;
-    use kontiki_engine::keyspace::request::PutRequest;
-    use kontiki_engine::shard::event::Response;
 
     use super::*;
+    use crate::base::limits::MIB;
+    use crate::keyspace::request::PutRequest;
+    use crate::shard::event::Response;
 
     static VALUE: [u8; MIB as usize] = [0; MIB as usize];
 
@@ -255,24 +257,25 @@ mod tests {
         }
     }
 
-    /// Goal: small writes pass at once. Smaller writes and other connections pass the queue of a connection. Each write
-    /// leaves at the stop, or gets a response at its deadline.
+    fn take_due(bulk: &mut BulkWrites, now: Instant) -> Vec<ClientRequest> {
+        std::iter::from_fn(|| bulk.is_due().then(|| bulk.pop(now))?).collect()
+    }
+
+    /// Goal: smaller writes and other connections pass the queue of a connection. A waiting write gets a response at its
+    /// deadline.
     #[test]
     fn writes_take_turns() {
-        let mut bulk = BulkWrites::new(5 * MIB);
-        let mut exchange = |mut requests: Vec<ClientRequest>, is_stopping| {
-            bulk.exchange(&mut requests, is_stopping, at(0));
-            Vec::from_iter(requests.iter().map(|request| request.ticket.request))
-        };
-        let burst = || (0..5).map(|number| put(1, number, MIB)).collect();
-        assert_eq!(exchange(burst(), false), [0, 1]);
-        let later = vec![put(2, 10, MIB), put(1, 11, LARGE_BYTES), put(1, 12, 100)];
-        assert_eq!(exchange(later, false), [12]);
-        assert_eq!(exchange(Vec::new(), true), [11, 2, 10, 3, 4]);
-        assert_eq!(exchange(burst(), false), [0; 0]);
-        let rejected = bulk.exchange(&mut vec![put(3, 20, MIB)], false, at(0));
-        assert_eq!(rejected.len(), 1, "the queue is full");
-        let mut answers = Vec::new();
+        let (mut bulk, mut answers) = (BulkWrites::default(), Vec::new());
+        bulk.limits.waiting_bytes_max = 5 * MIB;
+        (0..5).for_each(|number| bulk.push(put(1, number, MIB), &mut answers, at(0)));
+        assert_eq!(take_due(&mut bulk, at(0)).len(), 2);
+        for later in [put(2, 10, MIB), put(1, 11, LARGE_WRITE_BYTES)] {
+            bulk.push(later, &mut answers, at(0));
+        }
+        let order = std::iter::from_fn(|| Some(bulk.pop(at(0))?.ticket.request));
+        assert_eq!(Vec::from_iter(order), [11, 2, 10, 3, 4]);
+        (0..6).for_each(|number| bulk.push(put(1, number, MIB), &mut answers, at(0)));
+        assert!(answers.pop().is_some(), "the queue is full");
         bulk.expire(&mut answers, at(6_999));
         assert!(answers.is_empty());
         bulk.expire(&mut answers, at(7_000));
@@ -288,12 +291,12 @@ mod tests {
     fn window_follows_the_link() {
         for (link_ms, other_writes) in [0, 10, 100].into_iter().flat_map(|ms| [(ms, 0), (ms, 1)]) {
             let queue_ms_max = [32 + 4 * link_ms, 16 + link_ms][other_writes as usize];
-            let mut bulk = BulkWrites::new(u64::MAX);
-            let mut requests = Vec::from_iter((0..100).map(|number| put(1, number, MIB)));
+            let mut bulk = BulkWrites::default();
+            bulk.limits.waiting_bytes_max = u64::MAX;
+            (0..100).for_each(|number| bulk.push(put(1, number, MIB), &mut Vec::new(), at(0)));
             let (mut pipe, mut now, mut free_at) = (VecDeque::new(), 0, 0);
             for number in 1..=3_000 {
-                bulk.exchange(&mut requests, false, at(now));
-                for request in requests.drain(..) {
+                for request in take_due(&mut bulk, at(now)) {
                     free_at = now.max(free_at) + 4;
                     pipe.push_back((free_at + link_ms, request));
                 }
@@ -304,7 +307,7 @@ mod tests {
                 answer.header.revision = number * (1 + other_writes);
                 now = done_at;
                 bulk.observe(&[answer], at(now));
-                requests.push(request);
+                bulk.push(request, &mut Vec::new(), at(now));
             }
             assert!(now * 9 <= 3_000 * 4 * 10, "{now} ms");
         }

@@ -5,12 +5,11 @@
 //! which keeps the pipeline over long links and past a slow disk. A lone write never waits. To consensus this is a
 //! request that comes late.
 
-use std::task::Context;
 use std::time::Duration;
 
-use kontiki_engine::base::Instant;
-
-use crate::io::executor::{Sleep, poll_timer, sleep};
+use crate::base::Instant;
+use crate::keyspace::steps::Steps;
+use crate::shard::Shard;
 
 /// Longest delay of a write.
 const HOLD_MAX: Duration = Duration::from_millis(1);
@@ -18,36 +17,56 @@ const HOLD_MAX: Duration = Duration::from_millis(1);
 const WRITES_MAX: usize = 64;
 
 #[derive(Default)]
-pub(super) struct WriteRounds {
+pub(crate) struct WriteRounds {
+    /// Set while the writes of clients stay in their queue.
+    pub(crate) is_holding: bool,
     /// End of the hold of the oldest waiting write.
-    due: Option<Instant>,
-    timer: Option<Sleep>,
+    pub(crate) due: Option<Instant>,
     /// Set from a release until the queue is empty. No write is held twice.
     is_draining: bool,
 }
 
 impl WriteRounds {
-    /// Returns whether the hold has ended by its time.
-    pub(super) fn poll_due(&mut self, cx: &mut Context<'_>) -> bool {
-        poll_timer(&mut self.timer, cx)
-    }
-
     /// Returns whether writes may be held in the next turn, with `waiting` of them in the queue.
-    pub(super) fn may_hold(&mut self, waiting: usize) -> bool {
+    fn may_hold(&mut self, waiting: usize) -> bool {
         self.is_draining &= waiting > 0;
         !self.is_draining
     }
 
     /// Returns whether `waiting` writes stay in the queue after the turn at `now`. `sync` is the time of the last sync.
-    pub(super) fn holds(&mut self, waiting: usize, sync: Duration, now: Instant) -> bool {
+    fn holds(&mut self, waiting: usize, sync: Duration, now: Instant) -> bool {
         let due = *self.due.get_or_insert(now + HOLD_MAX.min(2 * sync));
         let holds = (1..WRITES_MAX).contains(&waiting) && now < due;
-        if holds {
-            self.timer.get_or_insert_with(|| sleep(due.since(now)));
-        } else {
-            (self.due, self.timer, self.is_draining) = (None, None, true);
+        if !holds {
+            (self.due, self.is_draining) = (None, true);
         }
         holds
+    }
+}
+
+impl Shard {
+    /// Begins a turn, and decides whether it holds writes. The driver must call [`Shard::release_writes`] after the last
+    /// event of the turn, and may do so earlier too.
+    pub fn begin_turn(&mut self, now: Instant) {
+        let holds = self.requests.rounds.may_hold(self.requests.writes.len())
+            && self.group.traffic.is_busy(now)
+            && self.is_replicating();
+        self.requests.rounds.is_holding = holds;
+        self.requests.rounds.due.take_if(|_| !holds);
+    }
+
+    /// Ends the hold, unless the writes are to wait for more. If it releases any, the driver hands in
+    /// [`Event::Continue`](crate::shard::event::Event::Continue) with the returned steps, because other work may have
+    /// used those of the turn.
+    pub fn release_writes(&mut self, now: Instant) -> Option<Steps> {
+        if !self.requests.rounds.is_holding {
+            return None;
+        }
+        let waiting = self.requests.writes.len();
+        let may_wait = waiting * usize::from(self.is_replicating());
+        let rounds = &mut self.requests.rounds;
+        rounds.is_holding = rounds.holds(may_wait, self.storage.sync.last_commit, now);
+        (!rounds.is_holding && waiting > 0).then(|| self.turn_steps(waiting))
     }
 }
 
@@ -61,8 +80,8 @@ mod tests {
     fn hold_is_bounded() {
         let (start, sync) = (Instant(1), HOLD_MAX / 10);
         let mut rounds = WriteRounds::default();
-        assert!(!rounds.holds(0, sync, start) && rounds.timer.is_none());
-        assert!(rounds.holds(1, sync, start + sync) && rounds.timer.is_some());
+        assert!(!rounds.holds(0, sync, start) && rounds.due.is_none());
+        assert!(rounds.holds(1, sync, start + sync) && rounds.due.is_some());
         assert!(rounds.holds(2, sync, start + 2 * sync));
         assert!(!rounds.holds(2, sync, start + 3 * sync));
         assert!(!rounds.may_hold(1) && rounds.may_hold(0) && rounds.may_hold(1));
