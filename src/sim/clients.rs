@@ -129,6 +129,7 @@ impl Cluster {
         };
         let request = ClientRequest {
             booked_bytes: None,
+            interest: None,
             caller: Caller::Anonymous,
             ticket,
             deadline,

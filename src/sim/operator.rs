@@ -370,6 +370,7 @@ impl Cluster {
         let deadline = self.members[at].clock.read(self.now) + self.conditions.patience;
         let request = ClientRequest {
             booked_bytes: None,
+            interest: None,
             caller: Caller::Anonymous,
             ticket: Ticket {
                 core: OPERATOR_CORE,

@@ -230,6 +230,7 @@ impl Cluster {
         let member = &self.members[number];
         let request = ClientRequest {
             booked_bytes: None,
+            interest: None,
             ticket,
             deadline: member.clock.read(self.now) + self.conditions.patience,
             caller: Caller::Anonymous,

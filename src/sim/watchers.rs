@@ -421,6 +421,7 @@ impl Cluster {
                 };
                 requests.push(ClientRequest {
                     booked_bytes: None,
+                    interest: None,
                     caller: Caller::Member,
                     ticket,
                     deadline,

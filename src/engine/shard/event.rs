@@ -146,6 +146,7 @@ impl Question {
     pub fn with_ticket(self, ticket: Ticket) -> ClientRequest {
         ClientRequest {
             booked_bytes: None,
+            interest: None,
             ticket,
             deadline: self.deadline,
             caller: self.caller,

@@ -1,5 +1,7 @@
 //! Requests of clients and the shard's responses. Part of `event`.
 
+use std::sync::{Arc, Weak};
+
 use bytes::Bytes;
 
 use super::figures::Figures;
@@ -46,9 +48,28 @@ pub struct ClientRequest {
     pub request: Request,
     /// Memory that the sender has booked for the response to a write. With zero, the write may get [`Refusal::NeedsRoom`].
     pub booked_bytes: Option<u32>,
+    /// Token of [`ClientRequest::make_cancellable`].
+    pub interest: Option<Weak<()>>,
 }
 
 impl ClientRequest {
+    /// Returns a token for the call. Dropping it cancels a large write that still waits for its turn. Unlike a message,
+    /// that cannot be lost in a full queue, or overtake the write.
+    pub fn make_cancellable(&mut self) -> Arc<()> {
+        let token = Arc::new(());
+        self.interest = Some(Arc::downgrade(&token));
+        token
+    }
+
+    /// Returns whether the client has stopped waiting.
+    pub(crate) fn is_abandoned(&self, now: Instant) -> bool {
+        self.deadline <= now
+            || self
+                .interest
+                .as_ref()
+                .is_some_and(|token| token.strong_count() == 0)
+    }
+
     /// Returns the size by which a write takes turns, and zero for other requests. The steps of a migration must keep
     /// their order.
     pub fn write_bytes(&self) -> u64 {

@@ -57,6 +57,7 @@ impl ShardClient {
         let ticket = self.session.ticket(number);
         let request = ClientRequest {
             booked_bytes: None,
+            interest: None,
             ticket,
             deadline: self.edge.clock.now() + self.edge.config.request_timeout,
             caller: self.caller.clone(),

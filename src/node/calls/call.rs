@@ -1,5 +1,7 @@
 //! One gRPC call, and what it waits for.
 
+use std::sync::Arc;
+
 use bytes::{Buf, Bytes};
 use kontiki_engine::base::fair_queue::Turn;
 use kontiki_engine::base::{Instant, LeaseId, ShardId};
@@ -44,6 +46,8 @@ pub(super) struct Call<S = State> {
     pub(super) moves_at: Option<LeaderLoss>,
     /// Set once a write was submitted. From then on, no error of the connection may say that it was rejected.
     pub(super) is_write: bool,
+    /// Token of a large write. Without it, the shard drops that write if it still waits for its turn.
+    pub(super) interest: Option<Arc<()>>,
     /// Content type of the response, if it is not the plain one.
     pub(super) content_type: Option<Box<[u8]>>,
     /// Set once the response has begun.
@@ -94,6 +98,7 @@ impl<S> Call<S> {
             needs_leader: self.needs_leader,
             moves_at: self.moves_at,
             is_write: self.is_write,
+            interest: self.interest,
             content_type: self.content_type,
             has_begun: self.has_begun,
             deadline: self.deadline,

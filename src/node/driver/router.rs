@@ -379,6 +379,7 @@ mod tests {
         let session = router.open();
         let request = || ClientRequest {
             booked_bytes: None,
+            interest: None,
             caller: Default::default(),
             ticket: session.ticket(0),
             deadline: Instant(0),

@@ -114,6 +114,7 @@ impl RootShardTask {
             let session = router.open();
             let request = ClientRequest {
                 booked_bytes: None,
+                interest: None,
                 ticket: session.ticket(0),
                 deadline: shared.clock.now() + shared.edge.request_timeout,
                 caller,

@@ -3,10 +3,14 @@
 //! A window limits their bytes from here to the response: in the shard's queue, in forwards, in the log and on the way
 //! to the followers. It grows while that adds little latency, so a slow disk or a long link stays busy. Waiting writes
 //! take turns by bytes.
+//!
+//! Small writes pass them. So a waiting write is dropped once its client has given up: it could otherwise undo that
+//! client's later deletion. A write in the window keeps its place in the order, and is never dropped here.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::origin::Origin;
 use super::size::returned_bytes;
 use crate::base::Instant;
 use crate::base::fair_queue::{FairQueue, size_class};
@@ -145,9 +149,9 @@ impl BulkWrites {
         }
     }
 
-    /// Responds to the waiting writes whose deadline has passed.
+    /// Responds to the waiting writes whose clients have given up.
     pub(crate) fn expire(&mut self, answers: &mut Vec<Answer>, now: Instant) {
-        let late = self.waiting.iter().filter(|(_, it)| it.0.deadline <= now);
+        let late = self.waiting.iter().filter(|(_, it)| it.0.is_abandoned(now));
         for turn in Vec::from_iter(late.map(|(turn, _)| turn)) {
             let (request, size, _) = self.waiting.remove(turn).expect("it was just found");
             self.waiting_bytes -= size;
@@ -215,7 +219,11 @@ impl Shard {
         while (takes_all || self.requests.bulk.is_due())
             && let Some(request) = self.requests.bulk.pop(now)
         {
-            self.take_from_client(request);
+            if request.is_abandoned(now) {
+                self.refuse(Origin::Client(request.ticket), Refusal::TimedOut);
+            } else {
+                self.take_from_client(request);
+            }
         }
     }
 }
@@ -241,6 +249,7 @@ mod tests {
         let value = Bytes::from_static(&VALUE[..size as usize]);
         ClientRequest {
             booked_bytes: None,
+            interest: None,
             ticket: Ticket {
                 core: 0,
                 connection,

@@ -297,27 +297,28 @@ impl Driver {
 
     /// Hands in requests without performing what follows. Returns their numbers.
     pub(crate) fn ask(&mut self, requests: Vec<Request>) -> Vec<u32> {
-        let mut numbers = Vec::new();
-        let mut batch = Vec::new();
-        for request in requests {
-            self.requests += 1;
-            numbers.push(self.requests);
-            let ticket = Ticket {
+        let mut batch = Vec::from_iter(requests.into_iter().map(|request| self.address(request)));
+        let numbers = batch.iter().map(|request| request.ticket.request).collect();
+        self.hand_in(Event::Requests(&mut batch));
+        numbers
+    }
+
+    /// Gives a request the next number.
+    pub(crate) fn address(&mut self, request: Request) -> ClientRequest {
+        self.requests += 1;
+        ClientRequest {
+            booked_bytes: None,
+            interest: None,
+            caller: self.caller.clone(),
+            ticket: Ticket {
                 core: 0,
                 connection: 0,
                 generation: 0,
                 request: self.requests,
-            };
-            batch.push(ClientRequest {
-                booked_bytes: None,
-                caller: self.caller.clone(),
-                ticket,
-                deadline: self.now + PATIENCE,
-                request,
-            });
+            },
+            deadline: self.now + PATIENCE,
+            request,
         }
-        self.hand_in(Event::Requests(&mut batch));
-        numbers
     }
 
     pub(crate) fn tick(&mut self) {

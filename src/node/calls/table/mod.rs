@@ -21,6 +21,7 @@ use std::task::Context;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kontiki_engine::base::limits::LARGE_WRITE_BYTES;
 use kontiki_engine::base::{Instant, ShardId};
 use kontiki_engine::shard::event::{
     Answer, Caller, ClientRequest, LeaseResponse, LocalRequest, Refusal, Request, Response,
@@ -303,6 +304,7 @@ impl<S: Sink> Calls<S> {
             to_pass: None,
             state: State::Receiving(assembler),
             is_write: false,
+            interest: None,
             has_begun: false,
             began: self.now,
             touched: self.now,
@@ -534,7 +536,8 @@ impl<S: Sink> Calls<S> {
         let call = &mut self.calls[slot as usize];
         call.shard = shard;
         let own = self.now + time_max;
-        let request = ClientRequest {
+        let mut request = ClientRequest {
+            interest: None,
             booked_bytes: match (&call.message, call.held) {
                 (None, _) => None,
                 (_, (Share::Writes, bytes)) => Some(bytes as u32),
@@ -545,6 +548,12 @@ impl<S: Sink> Calls<S> {
             caller,
             request,
         };
+        // An unlock must take effect without its client.
+        if matches!(call.method, Method::Put | Method::Txn | Method::DeleteRange)
+            && request.write_bytes() >= LARGE_WRITE_BYTES
+        {
+            call.interest = Some(request.make_cancellable());
+        }
         let source = || self.source(slot);
         if !self.edge.submit(&self.session, shard, request, source) {
             self.refuse(slot, SHARD_FULL);
@@ -718,7 +727,7 @@ impl<S: Sink> Calls<S> {
             _ => false,
         };
         if is_asking {
-            call.state = State::Cancelled;
+            (call.state, call.interest) = (State::Cancelled, None);
         } else {
             self.remove(slot);
         }

@@ -461,6 +461,7 @@ impl Watches {
             };
         let request = ClientRequest {
             booked_bytes: None,
+            interest: None,
             ticket: self.session.ticket(number),
             deadline: edge.clock.now() + REQUEST_TIME_MAX,
             caller,

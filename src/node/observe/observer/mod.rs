@@ -341,6 +341,7 @@ impl Observer {
         self.mark(&mut ticket, Pending::User(user.clone()));
         let request = ClientRequest {
             booked_bytes: None,
+            interest: None,
             ticket,
             deadline: self.clock.now() + self.request_timeout,
             caller: Caller::Token(token),
