@@ -76,6 +76,8 @@ pub const EDGE_STREAM_TURN_BYTES: usize = 64 * KIB as usize;
 pub const EDGE_STREAMS_DEFAULT: u32 = EDGE_STREAMS_MAX;
 /// The most that flag may say: calls are numbered in 16 bits, with room for cancelled ones.
 pub const EDGE_STREAMS_MAX: u32 = 32_768;
+/// Batches of renewals of one connection that wait for the shard, which takes twice as many from all connections.
+pub const EDGE_RENEWAL_REQUESTS_MAX: usize = 32_768;
 /// Pages, such as `/health`, that one HTTP/2 connection asks for at a time.
 pub const EDGE_PAGES_MAX: usize = 256;
 /// Memory a call takes beside its bytes: its state here and in HTTP/2.

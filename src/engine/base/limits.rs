@@ -518,7 +518,11 @@ pub const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_mins(5);
 pub const LEASES_DUE_MAX: usize = 1_024;
 /// Leases that ended before their time and still have a timer, beside twice as many as there are leases.
 pub const LEASES_ENDED_EARLY_MAX: usize = 4_096;
-/// Renewals of one stream that wait while the shard makes others.
+/// Leases in the pending renewals of a shard. The limit is soft by one request.
+pub const SHARD_RENEWED_LEASES_MAX: usize = 1 << 21;
+/// Longest wait of a renewal for entries that a follower may have committed. They only raise the revision in its header.
+pub const RENEWAL_LAG_MAX: Duration = Duration::from_millis(200);
+/// Renewals of one stream whose response has not left.
 pub const KEEP_ALIVES_WAITING_MAX: usize = 65_536;
 /// Renewals of one question to the shard.
 pub const KEEP_ALIVES_AT_ONCE: usize = 1_024;
@@ -554,8 +558,6 @@ const _: () = assert!(4 * AUTH_BYTES_MAX <= CHECKPOINT_ROWS_BYTES_MAX);
 pub const LARGE_WRITE_BYTES: u64 = 16 * KIB;
 /// Places above the limit of a queue of requests, for renewals and probes only.
 pub const URGENT_REQUESTS_MAX: usize = 16_384;
-/// Threshold of waiting writes at which renewals pass them. Fewer are evaluated within a few turns.
-pub const SHARD_OVERTAKEN_WRITES_MIN: usize = 512;
 
 /// Steps of a short turn for each kind of background work, and for each request or message that has arrived.
 pub const SLICE_BACKGROUND_STEPS: usize = SLICE_STEPS_MAX / 8;

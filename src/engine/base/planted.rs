@@ -120,7 +120,7 @@ pub enum Defect {
     LeaseByOwnFlag,
     /// A pre-candidate rejects every lower rank for ever, although it cannot win.
     RankRefusedForEver,
-    /// A follower sends a lost forward or renewal again only in a new term.
+    /// A follower sends a lost forward again only in a new term.
     ForwardNotResent,
     /// A leader accepts a late forward although it has told the follower to send the write again.
     ResentForwardAppliedTwice,

@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use super::Keyspace;
 use super::record::{Key, Record};
+use super::steps::Steps;
 use crate::base::limits::{ENDED_LEASES_MAX, WRITE_RESPONSE_BYTES_MAX};
 use crate::base::{Index, LeaseId};
 
@@ -414,6 +415,14 @@ impl Leases {
 }
 
 impl Keyspace {
+    /// Returns the index from which a lease that the head lacks is absent. It may be too high, because the search ends
+    /// with the slice.
+    pub fn lease_absent_from(&self, id: LeaseId, steps: &mut Steps) -> Index {
+        let mut changes = self.leases.pending.iter().rev();
+        let last = changes.find(|change| change.id == id || !steps.take());
+        last.map_or(Index(0), |change| change.index)
+    }
+
     /// Returns whether a lease may have a remaining time.
     #[must_use]
     pub fn has_lease_checkpoints(&self) -> bool {

@@ -22,6 +22,7 @@ pub mod feed;
 pub mod figures;
 pub mod held;
 pub mod peer_queue;
+pub mod renewal_stream;
 mod request;
 pub mod restart;
 mod view;
@@ -359,6 +360,7 @@ impl Shard {
                 self.delays.tick(&self.raft, now);
                 self.raft.tick(now, &mut self.outputs);
                 self.chase_overdue_forwards(now);
+                self.tick_renewals(now);
                 self.tick_reads();
                 self.tick_pace(now);
                 self.watch_sync(now);
@@ -450,6 +452,9 @@ impl Shard {
                     }
                     return self.refuse(origin, refusal);
                 }
+                if let WriteRequest::Lease(LeaseRequest::KeepAlive(leases)) = request {
+                    return self.take_renewal(origin, deadline, caller, leases);
+                }
                 if !self.requests.writes.has_room(&origin, &request) {
                     return self.refuse(origin, Refusal::TooManyRequests);
                 }
@@ -520,6 +525,9 @@ impl Shard {
         self.group.peer_disconnected(peer);
         self.delays.forget(peer);
         self.requests.forwards.peer_disconnected(peer);
+        if self.raft.leader() == Some(peer) {
+            self.requests.renewals.restart();
+        }
     }
 
     /// Returns the shortest time to live of a lease. An election must not take it up.
@@ -594,6 +602,8 @@ impl Shard {
     /// Turns queued writes into entries at a leader, and into forwards at a follower.
     fn advance_head(&mut self, now: Instant, steps: &mut Steps) {
         self.repair_log();
+        // Before any lease can expire.
+        self.run_renewals(steps);
         self.evaluate_writes(steps);
         self.activity.end();
         self.decide_cut_writes();
@@ -671,18 +681,7 @@ impl Shard {
         };
         self.requests
             .release(committed, reclaimed, raft.term(), has);
-        let (waiters, confirmed) = (&mut self.requests.waiters, self.requests.reads.confirmed());
-        while let Some(waiter) = waiters
-            .pop_renewal(self.raft.commit())
-            .or_else(|| waiters.pop_renewal_at(confirmed, keyspace))
-        {
-            if let Some(request) = self.requests.pending.remove(waiter.key) {
-                let mut response = waiter.into_outgoing(&request, self.raft.term());
-                // Nor does a follower wait for its own apply.
-                response.index = Index(0);
-                self.requests.outgoing.push(response);
-            }
-        }
+        self.release_renewals();
         // A checkpoint that came in this turn may hold the index that some of these wait for.
         self.release_forwards();
     }

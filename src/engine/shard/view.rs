@@ -60,6 +60,7 @@ impl Shard {
                 && self.may_evaluate()
                 && !self.requests.rounds.is_holding)
             || self.requests.bulk.is_due()
+            || self.can_renew()
             || self.can_read()
             || self.can_follow_root() && self.may_evaluate()
             || self.can_identify()

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use kontiki_engine::base::fair_queue::Turn;
-use kontiki_engine::base::{Instant, LeaseId, ShardId};
+use kontiki_engine::base::{Instant, ShardId};
 use kontiki_engine::keyspace::request::RangeRequest;
 use kontiki_engine::shard::LeaderLoss;
 use kontiki_engine::shard::event::{Caller, Request};
+use kontiki_engine::shard::renewal_stream::RenewalStream;
 use kontiki_etcd::api::maintenance::Backup;
 use kontiki_etcd::api::method::{Method, Recipe, Shape};
 
@@ -175,10 +176,7 @@ pub(super) struct Stream {
 /// Stream of renewals.
 pub(super) struct KeepAlives {
     pub(super) assembler: Assembler,
-    /// Leases to renew, in the order of their messages.
-    pub(super) waiting: Vec<LeaseId>,
-    /// Set while the shard was asked.
-    pub(super) is_asking: bool,
+    pub(super) renewals: RenewalStream,
     /// Responses that the client has not got.
     pub(super) body: Body,
     /// Set once the client sends no further message.

@@ -49,7 +49,7 @@ impl Shard {
                         self.step_down();
                     }
                     Output::ReadReady { round, index } => {
-                        self.requests.waiters.ended = self.requests.waiters.ended.max(round);
+                        self.requests.renewals.ended = self.requests.renewals.ended.max(round);
                         let term = self.raft.term();
                         self.requests
                             .reads
@@ -328,6 +328,7 @@ impl Shard {
         if !self.settings.planted.has(Defect::ExpiredByFormerLeader) {
             self.leases.step_down();
         }
+        self.requests.renewals.restart();
         self.abandon_evaluation();
         self.give_back_changes();
         self.give_back_awaiting_root();

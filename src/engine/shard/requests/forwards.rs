@@ -183,6 +183,11 @@ impl Forwards {
             && self.answered_bytes < SHARD_FORWARDED_ANSWERS_BYTES_MAX / 2
     }
 
+    pub(super) fn take_number(&mut self) -> u64 {
+        self.next += 1;
+        self.next - 1
+    }
+
     /// Notes a write that is being sent, and returns the number of the forward.
     fn add(
         &mut self,
@@ -191,8 +196,7 @@ impl Forwards {
         (now, deadline): (Instant, Instant),
         term: Option<Term>,
     ) -> u64 {
-        let number = self.next;
-        self.next += 1;
+        let number = self.take_number();
         let size_bytes = request_cost_bytes(&write.request);
         self.remembered.add(size_bytes);
         self.in_flight.entry(to).or_default().add(size_bytes);
@@ -407,6 +411,13 @@ fn arrived(in_flight: &mut BTreeMap<MemberId, Load>, sent: &mut Sent) {
 }
 
 impl Shard {
+    /// Returns the leader, unless the connection to it is closed.
+    pub(super) fn connected_leader(&self) -> Option<MemberId> {
+        self.raft
+            .leader()
+            .filter(|_| !self.requests.forwards.leader_lost)
+    }
+
     /// Sends the writes that wait for evaluation to the leader, as far as there is room.
     pub(in crate::shard) fn forward_writes(&mut self, now: Instant) {
         let Some(leader) = self.raft.leader() else {
@@ -464,6 +475,7 @@ impl Shard {
         user: Option<Principal>,
         body: WriteRequest,
     ) {
+        // Older builds name a term for renewals too, and repeat them under closed numbers.
         if let Some(id) = origin.forward_id()
             && !(self.raft.role() == Role::Leader
                 && self.raft.term() == id.term
@@ -498,7 +510,7 @@ impl Shard {
     /// Queues a write again that has no entry here and will get none, unless a checkpoint may hide its entry.
     fn retry_forward(&mut self, sent: Sent) {
         match sent.write {
-            Some(write) if sent.may_be_skipped && !write.request.is_renewal() => {
+            Some(write) if sent.may_be_skipped => {
                 self.finish(write.key, Err(Refusal::TimedOut));
             }
             Some(write) => self.requests.put_back(write),
@@ -509,6 +521,7 @@ impl Shard {
     /// Notes that there is another leader, or none.
     pub(in crate::shard) fn leader_changed(&mut self) {
         self.requests.forwards.leader_changed();
+        self.requests.renewals.restart();
         if self.settings.planted.has(Defect::ForwardedAgainTooSoon) {
             let sent = self.requests.forwards.take_without_entry(|_, _| true);
             for write in sent.into_iter().filter_map(|sent| sent.write) {
@@ -526,6 +539,9 @@ impl Shard {
         header: Header,
         result: Result<Response, Refusal>,
     ) {
+        if self.requests.renewals.has_sent(number) {
+            return self.take_renewed(from, number, header, result);
+        }
         let forwards = &mut self.requests.forwards;
         let write = match &result {
             Err(Refusal::LeaderFailedInEvaluation) => {

@@ -18,6 +18,7 @@ pub(crate) mod needs;
 pub(crate) mod origin;
 pub(crate) mod pending;
 pub(crate) mod reads;
+mod renewals;
 mod roll_call;
 pub mod size;
 mod v2;
@@ -37,6 +38,7 @@ use self::members::MemberRequests;
 use self::origin::{Origin, Outgoing};
 use self::pending::{Awaits, Pending, PendingRequest, RequestKey};
 use self::reads::Reads;
+use self::renewals::Renewals;
 use self::v2::V2Requests;
 use self::waiters::{Teller, Waiter, Waiters};
 use self::write_rounds::WriteRounds;
@@ -70,6 +72,7 @@ pub(crate) struct Requests {
     pub(crate) closed: ClosedForwards,
     /// Changes of the members, and of the leader.
     pub(crate) members: MemberRequests,
+    pub(crate) renewals: Renewals,
     pub(crate) reads: Reads,
     pub(crate) lagging: DelayedReads,
     v2: V2Requests,
@@ -100,6 +103,7 @@ impl Requests {
             forwards: Forwards::new(seed),
             closed: ClosedForwards::default(),
             members: MemberRequests::default(),
+            renewals: Renewals::default(),
             reads: Reads::default(),
             lagging: DelayedReads::default(),
             v2: V2Requests::default(),
@@ -146,6 +150,7 @@ impl Requests {
             self.members.retain(is_pending);
             self.unidentified.retain(|waiting| is_pending(waiting.key));
             self.early_writes.retain(|(key, ..)| is_pending(*key));
+            self.renewals.retain(is_pending);
             self.reads.retain(is_pending);
             self.lagging.retain(is_pending);
             self.waiters.retain(is_pending);

@@ -118,7 +118,7 @@ fn of_deletion(deletion: &DeleteRangeRequest, check: Check<'_>) -> Verdict {
     check(keys(writing(deletion.prev_kv), &deletion.range))
 }
 
-fn of_leases(access: Access, leases: &[LeaseId], check: Check<'_>) -> Verdict {
+pub(super) fn of_leases(access: Access, leases: &[LeaseId], check: Check<'_>) -> Verdict {
     leases
         .iter()
         .try_for_each(|id| check(Need::Lease(access, *id)))

@@ -5,9 +5,6 @@
 //! that began after the evaluation has confirmed that this member still led, so that no other leader had committed
 //! something unseen. Indexes and rounds only grow along the queues, so they are released from the front. Waiters
 //! outlive leadership: another leader may still commit an entry that stays in the log.
-//!
-//! A successful renewal shows no key. It needs the same commit and round, but waits for no apply, which may take seconds.
-//! Nor does it wait for entries that do not concern its leases: it also leaves at the state that a read of its round sees.
 
 use std::collections::VecDeque;
 
@@ -15,7 +12,6 @@ use super::origin::Outgoing;
 use super::pending::{PendingRequest, RequestKey};
 use super::size::answer_bytes;
 use crate::base::{Index, MemberId, Term};
-use crate::keyspace::Keyspace;
 use crate::raft::Round;
 use crate::shard::event::{Header, Refusal, Response};
 
@@ -45,22 +41,11 @@ pub(crate) enum Teller {
     Member(MemberId),
 }
 
-#[derive(Debug)]
-struct Renewal {
-    round: Round,
-    /// Index of the last entry that concerns its leases.
-    relies_on: Index,
-    waiter: Waiter,
-}
-
 #[derive(Debug, Default)]
 pub(crate) struct Waiters {
     /// Responses whose request has an entry.
     logged: VecDeque<Waiter>,
     unlogged: VecDeque<(Round, Waiter)>,
-    renewals: VecDeque<Renewal>,
-    /// Newest round that a majority has confirmed, whether or not its index is applied.
-    pub(crate) ended: Round,
     /// Responses whose entry was cut. They do not count towards the limits, so that a later term can begin.
     cut: Vec<Waiter>,
     /// Commit index with which all of those were compared.
@@ -86,36 +71,6 @@ impl Waiters {
     pub(crate) fn push_unlogged(&mut self, round: Round, waiter: Waiter) {
         self.size_bytes += answer_bytes(&waiter.result);
         self.unlogged.push_back((round, waiter));
-    }
-
-    pub(crate) fn push_renewal(&mut self, round: Round, relies_on: Index, waiter: Waiter) {
-        self.size_bytes += answer_bytes(&waiter.result);
-        self.renewals.push_back(Renewal {
-            round,
-            relies_on,
-            waiter,
-        });
-    }
-
-    /// Takes out the next renewal whose round has ended, and whose index is at or below the log's commit index.
-    pub(crate) fn pop_renewal(&mut self, commit: Index) -> Option<Waiter> {
-        let is_due =
-            |first: &mut Renewal| first.round <= self.ended && first.waiter.index <= commit;
-        let Renewal { waiter, .. } = self.renewals.pop_front_if(is_due)?;
-        self.size_bytes -= answer_bytes(&waiter.result);
-        Some(waiter)
-    }
-
-    /// Takes out the next renewal that is true of the keyspace as readers see it, with the revision of that state.
-    pub(crate) fn pop_renewal_at(&mut self, confirmed: Round, state: &Keyspace) -> Option<Waiter> {
-        let renewals = self.renewals.iter();
-        let place = renewals
-            .take_while(|renewal| renewal.round <= confirmed)
-            .position(|renewal| renewal.relies_on <= state.committed_index())?;
-        let Renewal { mut waiter, .. } = self.renewals.remove(place)?;
-        self.size_bytes -= answer_bytes(&waiter.result);
-        waiter.revision = state.committed_revision();
-        Some(waiter)
     }
 
     /// Hands out every response whose index is at or below `committed` and whose round is at or below `confirmed`,
@@ -174,8 +129,7 @@ impl Waiters {
     /// Removes the responses that only this member's leadership could confirm, and returns their names.
     pub(crate) fn step_down(&mut self) -> Vec<RequestKey> {
         let unlogged = self.unlogged.drain(..).map(|(_, waiter)| waiter.key);
-        let renewals = self.renewals.drain(..).map(|renewal| renewal.waiter.key);
-        let keys = unlogged.chain(renewals).collect();
+        let keys = unlogged.collect();
         self.measure();
         keys
     }
@@ -184,14 +138,12 @@ impl Waiters {
         self.logged.retain(|waiter| keep(waiter.key));
         self.cut.retain(|waiter| keep(waiter.key));
         self.unlogged.retain(|(_, waiter)| keep(waiter.key));
-        self.renewals.retain(|renewal| keep(renewal.waiter.key));
         self.measure();
     }
 
     fn measure(&mut self) {
         let unlogged = self.unlogged.iter().map(|(_, waiter)| waiter);
-        let renewals = self.renewals.iter().map(|renewal| &renewal.waiter);
-        let waiters = self.logged.iter().chain(unlogged).chain(renewals);
+        let waiters = self.logged.iter().chain(unlogged);
         self.size_bytes = waiters.map(|waiter| answer_bytes(&waiter.result)).sum();
     }
 
@@ -200,7 +152,7 @@ impl Waiters {
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.logged.len() + self.unlogged.len() + self.renewals.len()
+        self.logged.len() + self.unlogged.len()
     }
 }
 

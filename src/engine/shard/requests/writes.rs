@@ -1,21 +1,17 @@
 //! Writes that wait: to be evaluated at the head, or to be sent to the leader.
 //!
 //! They take their turns in the order of arrival. A write that comes back without an effect, because the leadership has
-//! moved, goes ahead of those that arrived later. Renewals pass a long queue. Owns the limits of the queue.
+//! moved, goes ahead of those that arrived later. Owns the limits of the queue.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use super::origin::Origin;
 use super::pending::RequestKey;
 use super::size::request_cost_bytes;
-use crate::base::LeaseId;
-use crate::base::limits::{
-    SHARD_MEMBERS_WRITES_BYTES_MAX, SHARD_OVERTAKEN_WRITES_MIN, SHARD_QUEUE_REQUESTS_MAX,
-    URGENT_REQUESTS_MAX,
-};
+use crate::base::limits::{SHARD_MEMBERS_WRITES_BYTES_MAX, SHARD_QUEUE_REQUESTS_MAX};
 use crate::keyspace::Keyspace;
 use crate::keyspace::prefetch::PREFETCH_KEYS_MAX;
-use crate::shard::event::{Caller, LeaseRequest, WriteRequest};
+use crate::shard::event::{Caller, WriteRequest};
 use crate::shard::state::entry::ForwardId;
 
 /// Write and the name of its pending request. Not `Clone`: only its owner may queue it again or respond to it.
@@ -35,9 +31,6 @@ pub(crate) struct Writes {
     /// Writes that came back, ahead of all others.
     returned: BTreeMap<RequestKey, QueuedWrite>,
     waiting: VecDeque<QueuedWrite>,
-    /// Renewals that found a long queue. They alternate with its writes, so that neither kind starves.
-    overtaking: VecDeque<QueuedWrite>,
-    has_overtaken: bool,
     /// Writes at the front of `waiting` whose keys were prefetched.
     prefetched: usize,
     /// Bytes of the writes that other members forwarded.
@@ -46,7 +39,7 @@ pub(crate) struct Writes {
 
 impl Writes {
     pub(crate) fn len(&self) -> usize {
-        self.returned.len() + self.waiting.len() + self.overtaking.len()
+        self.returned.len() + self.waiting.len()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -56,21 +49,9 @@ impl Writes {
     /// Whether one more write may wait. Clients of this member are bounded by what their connections may hold; those of
     /// other members have no connection here. The limit for them is soft: a single write is always accepted.
     pub(crate) fn has_room(&self, origin: &Origin, request: &WriteRequest) -> bool {
-        if self.overtakes(request) {
-            return self.overtaking.len() < URGENT_REQUESTS_MAX;
-        }
         let bytes = self.members_bytes + member_bytes(origin, request);
         let fits = self.members_bytes == 0 || bytes <= SHARD_MEMBERS_WRITES_BYTES_MAX;
         self.len() < SHARD_QUEUE_REQUESTS_MAX && fits
-    }
-
-    fn overtakes(&self, request: &WriteRequest) -> bool {
-        request.is_renewal()
-            && self.returned.len() + self.waiting.len() >= SHARD_OVERTAKEN_WRITES_MIN
-    }
-
-    fn is_renewal_next(&self) -> bool {
-        !self.overtaking.is_empty() && (!self.has_overtaken || self.len() == self.overtaking.len())
     }
 
     /// Appends a write that has arrived just now. The caller has checked that there is room.
@@ -83,12 +64,7 @@ impl Writes {
     ) {
         let member_bytes = member_bytes(origin, &request);
         self.members_bytes += member_bytes;
-        let queue = if self.overtakes(&request) {
-            &mut self.overtaking
-        } else {
-            &mut self.waiting
-        };
-        queue.push_back(QueuedWrite {
+        self.waiting.push_back(QueuedWrite {
             key,
             caller,
             request,
@@ -120,48 +96,15 @@ impl Writes {
 
     /// Next write.
     pub(crate) fn first(&self) -> Option<&QueuedWrite> {
-        if self.is_renewal_next() {
-            return self.overtaking.front();
-        }
         let returned = self.returned.first_key_value().map(|(_, write)| write);
         returned.or_else(|| self.waiting.front())
     }
 
     pub(crate) fn pop(&mut self) -> Option<QueuedWrite> {
-        self.has_overtaken = self.is_renewal_next();
-        let write = if self.has_overtaken {
-            self.overtaking.pop_front()?
-        } else {
-            let returned = self.returned.pop_first().map(|(_, write)| write);
-            returned.or_else(|| self.waiting.pop_front())?
-        };
+        let returned = self.returned.pop_first().map(|(_, write)| write);
+        let write = returned.or_else(|| self.waiting.pop_front())?;
         self.members_bytes -= write.member_bytes;
         Some(write)
-    }
-
-    /// Takes out the first renewal that `wanted` accepts. A renewal is never far back in a queue of other writes.
-    pub(crate) fn take_renewal(
-        &mut self,
-        wanted: impl Fn(&[LeaseId]) -> bool,
-    ) -> Option<QueuedWrite> {
-        let is_wanted = |write: &QueuedWrite| matches!(&write.request, WriteRequest::Lease(LeaseRequest::KeepAlive(ids)) if wanted(ids));
-        let write = [&mut self.overtaking, &mut self.waiting]
-            .into_iter()
-            .find_map(|queue| {
-                let place = queue
-                    .iter()
-                    .take(SHARD_OVERTAKEN_WRITES_MIN)
-                    .position(is_wanted)?;
-                queue.remove(place)
-            })?;
-        self.members_bytes -= write.member_bytes;
-        Some(write)
-    }
-
-    /// Puts a renewal of [`Self::take_renewal`] back.
-    pub(crate) fn return_renewal(&mut self, write: QueuedWrite) {
-        self.members_bytes += write.member_bytes;
-        self.overtaking.push_front(write);
     }
 
     /// Removes the writes that other members forwarded, and returns their names.
@@ -188,7 +131,6 @@ impl Writes {
             keep
         };
         self.returned.retain(|_, write| keep(write));
-        self.overtaking.retain(&mut keep);
         self.waiting.retain(keep);
     }
 }
@@ -208,34 +150,6 @@ mod tests {
     use crate::shard::event::AlarmRequest;
 
     const WRITE: WriteRequest = WriteRequest::Alarm(AlarmRequest::Nothing);
-
-    /// Goal: a full queue takes renewals, and they alternate with its writes.
-    #[test]
-    fn renewals_pass_a_full_queue() {
-        let origin = Origin::Member {
-            member: crate::base::MemberId(2),
-            request: 0,
-            term: None,
-        };
-        let renewal = WriteRequest::Lease(crate::shard::event::LeaseRequest::KeepAlive(Vec::new()));
-        let mut writes = Writes::default();
-        while writes.has_room(&origin, &WRITE) {
-            writes.push(RequestKey::NOBODY, &origin, Caller::Anonymous, WRITE);
-        }
-        for _ in 0..2 {
-            assert!(writes.has_room(&origin, &renewal));
-            writes.push(
-                RequestKey::NOBODY,
-                &origin,
-                Caller::Anonymous,
-                renewal.clone(),
-            );
-        }
-        for is_renewal in [true, false, true, false, false] {
-            assert_eq!(writes.first().unwrap().request.is_renewal(), is_renewal);
-            assert_eq!(writes.pop().unwrap().request.is_renewal(), is_renewal);
-        }
-    }
     const ORIGIN: Origin = Origin::Member {
         member: MemberId(1),
         request: 1,

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A plan, an apply or a read that does not finish in its slice becomes the shard's [`WriteJob`]; the next
-//! write begins when it is done, so the order of the log is the order of evaluation. Only renewals do not wait for it.
+//! write begins when it is done, so the order of the log is the order of evaluation.
 
 use bytes::Bytes;
 
@@ -143,9 +143,6 @@ impl Shard {
 
     /// Applies what the log holds, and evaluates writes in order behind it, for what `steps` allow.
     pub(in crate::shard) fn evaluate_writes(&mut self, steps: &mut Steps) {
-        if self.requests.job.is_some() {
-            self.renew_beside_job(steps);
-        }
         if let Some(job) = self.requests.job.take() {
             // What was appended since it began stands before the entry that it may make.
             let applies = matches!(job.stage, Stage::Apply { .. });
@@ -158,6 +155,8 @@ impl Shard {
             self.run_write(job.recipient, job.stage, steps);
         }
         if self.requests.job.is_none() && self.apply(steps) {
+            // The head may be changing again at the end of each slice.
+            self.run_renewals(steps);
             self.run_lease_timers(steps);
             if self.may_evaluate() {
                 self.compact_automatically(steps);
@@ -173,7 +172,8 @@ impl Shard {
             has_done_own = (!has_done_own
                 || self.requests.writes.is_empty()
                 || self.requests.rounds.is_holding)
-                && (self.end_lease(steps)
+                && (self.clear_for_renewal(steps)
+                    || self.end_lease(steps)
                     || self.checkpoint_leases(steps)
                     || self.follow_root(steps)
                     || self.has_v2_expiry() && self.expire_v2(steps));
@@ -445,7 +445,7 @@ impl Shard {
             WriteRequest::Alarm(_)
                 | WriteRequest::Membership(_)
                 | WriteRequest::CatchUp(_)
-                | WriteRequest::Lease(LeaseRequest::KeepAlive(_) | LeaseRequest::TimeToLive { .. })
+                | WriteRequest::Lease(LeaseRequest::TimeToLive { .. })
         ) {
             return Ok(());
         }
@@ -492,11 +492,7 @@ impl Shard {
         recipient: Recipient,
         result: Result<Response, Refusal>,
     ) {
-        // A renewal beside an apply is ordered after that entry.
-        let applying = self.requests.job.as_ref().and_then(WriteJob::apply);
-        let revision = applying.and_then(ApplyJob::new_revision);
-        let revision = revision.unwrap_or_else(|| self.state.keyspace.head_revision());
-        let is_renewal = matches!(result, Ok(Response::Lease(LeaseResponse::KeptAlive(_))));
+        let revision = self.state.keyspace.head_revision();
         let waiter = waiter(recipient, self.raft.last_index(), revision, result);
         if self
             .settings
@@ -505,22 +501,21 @@ impl Shard {
         {
             return self.requests.physical.push((i64::MIN, waiter));
         }
-        if self.settings.planted.has(Defect::FailedCompareUnconfirmed)
-            || is_renewal && self.settings.planted.has(Defect::RenewalUnconfirmed)
-        {
+        if self.settings.planted.has(Defect::FailedCompareUnconfirmed) {
             return self.requests.waiters.push(waiter);
         }
         let round = self.raft.read();
-        match &waiter.result {
-            // An ended lease must not hold up the others of its stream for a long write.
-            Ok(Response::Lease(LeaseResponse::KeptAlive(leases)))
-                if leases.iter().all(|(_, ttl)| *ttl > 0) || self.requests.job.is_some() =>
-            {
-                let relies_on = self.renewals_rely_on(leases);
-                self.requests.waiters.push_renewal(round, relies_on, waiter);
-            }
-            _ => self.requests.waiters.push_unlogged(round, waiter),
-        }
+        self.requests.waiters.push_unlogged(round, waiter);
+    }
+
+    /// Returns the last index of the log and its revision, unless an entry that is not applied yet may change that
+    /// revision or a lease. An apply that has changed a key can only end the lease that [`ApplyJob::ends`] names.
+    pub(in crate::shard) fn settled_head(&self) -> Option<(Index, i64)> {
+        let revision = match self.requests.job.as_ref().and_then(WriteJob::apply) {
+            Some(apply) => apply.new_revision()?,
+            None => self.state.keyspace.head_revision(),
+        };
+        (!self.state.applier.has_work()).then(|| (self.raft.last_index(), revision))
     }
 
     pub(in crate::shard) fn wait(

@@ -1,8 +1,7 @@
 //! Time of leases, which only the leader counts: it renews them, and ends those whose time is over by an entry of the log.
 //!
 //! A lease has its whole time again with each renewal, and with each new leader unless it has a checkpoint. The clock of
-//! leases stands still while this process does: clients cannot renew then. Renewals are in the leader's memory only. A response to one
-//! leaves when a majority has confirmed the leader, as every response without an entry.
+//! leases stands still while this process does: clients cannot renew then. Renewals are in the leader's memory only.
 //!
 //! Clients need time to find a new leader. So a lease that gets its whole time from that leader also gets an *extension*,
 //! which ends with its first renewal.
@@ -19,7 +18,6 @@ use std::time::Duration;
 use super::evaluate::{Recipient, WriteJob};
 use crate::base::limits::{
     LEASE_GAP_MAX, LEASE_RETRY_MS, LEASE_SLOT_MS, LEASES_DUE_MAX, LEASES_ENDED_EARLY_MAX,
-    SHARD_UNCOMMITTED_ENTRIES_MAX,
 };
 use crate::base::planted::{Defect, Planted};
 use crate::base::{Feature, Index, Instant, LeaseId, Term};
@@ -32,7 +30,6 @@ use crate::shard::Shard;
 use crate::shard::event::{
     LeaseRequest, LeaseResponse, PeerMessage, Refusal, Response, WriteRequest,
 };
-use crate::shard::requests::pending::Awaits;
 
 /// Steps to look up a lease and to set its timer.
 const LEASE_STEPS: usize = 2;
@@ -63,8 +60,6 @@ pub(crate) struct LeaseTimers {
     lost_ms: u64,
     /// Length of the term before `term`; zero if unknown.
     earlier_term_ms: u64,
-    /// Time at which the queue last had no renewal to evaluate beside a long write.
-    searched_ms: u64,
 }
 
 /// Time that passes while the process runs.
@@ -525,11 +520,12 @@ impl Shard {
     }
 
     /// Clears the checkpoints of leases that are renewed. The next leader would end them too early otherwise.
-    fn clear_checkpoints(&mut self, ids: &[LeaseId], steps: &mut Steps) -> Result<(), Refusal> {
+    pub(in crate::shard) fn clear_checkpoints(
+        &mut self,
+        ids: &[LeaseId],
+        steps: &mut Steps,
+    ) -> Result<(), Refusal> {
         let keyspace = &self.state.keyspace;
-        if !keyspace.has_lease_checkpoints() {
-            return Ok(());
-        }
         let has_checkpoint = |id: &&LeaseId| {
             keyspace
                 .lease(**id)
@@ -566,52 +562,46 @@ impl Shard {
         Ok(())
     }
 
-    /// Evaluates renewals with half of a slice while a long write is under way. Those that need an entry wait for its end.
-    pub(in crate::shard) fn renew_beside_job(&mut self, steps: &mut Steps) {
-        let now_ms = self.leases.clock.now_ms();
+    /// Gives leases their whole time again. Returns each with that time in seconds, or with zero if it has ended.
+    pub(in crate::shard) fn reset_timers(
+        &mut self,
+        ids: &[LeaseId],
+        steps: &mut Steps,
+    ) -> Vec<(LeaseId, i64)> {
+        steps.take_many(ids.len() * LEASE_STEPS);
+        let keyspace = &mut self.state.keyspace;
         let apply = self.requests.job.as_ref().and_then(WriteJob::apply);
-        if self.leases.searched_ms == now_ms
-            || apply.is_some_and(|apply| apply.new_revision().is_none())
-            || self.raft.next_position().is_none()
-            || self.state.applier.has_work()
-        {
-            return;
-        }
-        let mut half = steps.half();
-        while !half.spent() && self.requests.waiters.len() < SHARD_UNCOMMITTED_ENTRIES_MAX {
-            let may_pass = |id: &LeaseId| {
-                let lease = self.state.keyspace.lease(*id);
-                lease.is_none_or(|lease| lease.remaining_seconds == 0)
-            };
-            let Some(write) = self
-                .requests
-                .writes
-                .take_renewal(|ids| ids.iter().all(may_pass))
-            else {
-                self.leases.searched_ms = now_ms;
-                break;
-            };
-            if !self.prepare_check(self.auth_at_head(), &write.caller, &mut half) {
-                self.requests.writes.return_renewal(write);
-                break;
+        let mut renew = |id: LeaseId| {
+            if apply.is_some_and(|apply| apply.ends(id)) {
+                return 0;
             }
-            half.take_many(LEASE_STEPS);
-            self.requests.pending.set_awaits(write.key, Awaits::Outcome);
-            self.start_write(write, &mut half);
-        }
-        steps.put_back(half);
+            if self.settings.planted.has(Defect::LeaseNotRenewed) {
+                return keyspace.lease(id).map_or(0, |lease| lease.ttl_seconds);
+            }
+            self.leases.renew(keyspace, id)
+        };
+        ids.iter().map(|&id| (id, renew(id))).collect()
     }
 
-    /// Returns the index of the last entry that a response about these renewals relies on.
-    pub(in crate::shard) fn renewals_rely_on(&self, renewed: &[(LeaseId, i64)]) -> Index {
-        let last = self.raft.last_index();
-        let logged = renewed.iter().map(|&(id, ttl_seconds)| {
-            // A renewal beside a long write is ordered after that entry.
-            let is_apart = ttl_seconds > 0 && self.requests.job.is_none();
-            let lease = self.state.keyspace.lease(id).filter(|_| is_apart);
-            lease.map_or(last, |lease| lease.logged().min(last))
-        });
-        logged.max().unwrap_or(last)
+    /// Returns the index of the last entry that a response about these renewals relies on. `None` if a checkpoint must be
+    /// cleared first.
+    pub(in crate::shard) fn renewals_rely_on(
+        &self,
+        renewed: &[(LeaseId, i64)],
+        steps: &mut Steps,
+    ) -> Option<Index> {
+        let (keyspace, last) = (&self.state.keyspace, self.raft.last_index());
+        renewed
+            .iter()
+            .try_fold(Index(0), |highest, &(id, ttl_seconds)| {
+                let index = match keyspace.lease(id) {
+                    None => keyspace.lease_absent_from(id, steps),
+                    Some(_) if ttl_seconds == 0 => last,
+                    Some(lease) if lease.remaining_seconds != 0 => return None,
+                    Some(lease) => lease.logged().min(last),
+                };
+                Some(highest.max(index))
+            })
     }
 
     /// Begins the time of a lease that was granted just now.
@@ -626,37 +616,8 @@ impl Shard {
         request: LeaseRequest,
         steps: &mut Steps,
     ) {
-        if let LeaseRequest::KeepAlive(ids) = &request
-            && let Err(refusal) = self.clear_checkpoints(ids, steps)
-        {
-            // The clients are alive, so their leases must not expire when the log has room again.
-            for id in ids {
-                self.leases.renew(&mut self.state.keyspace, *id);
-            }
-            return self.wait_at_head(recipient, Err(refusal));
-        }
-        let keyspace = &mut self.state.keyspace;
+        let keyspace = &self.state.keyspace;
         let response = match request {
-            LeaseRequest::KeepAlive(ids) => {
-                steps.take_many(ids.len() * LEASE_STEPS);
-                let ids = ids.into_iter();
-                let planted = self.settings.planted;
-                let apply = self.requests.job.as_ref().and_then(WriteJob::apply);
-                let mut renew = |id: LeaseId| {
-                    if apply.is_some_and(|apply| apply.ends(id)) {
-                        return 0;
-                    }
-                    if planted.has(Defect::LeaseNotRenewed) {
-                        return keyspace.lease(id).map_or(0, |lease| lease.ttl_seconds);
-                    }
-                    self.leases.renew(keyspace, id)
-                };
-                let renewed = ids.map(|id| (id, renew(id)));
-                let renewed: Vec<_> = renewed.collect();
-                self.counts.leases_renewed +=
-                    renewed.iter().filter(|(_, ttl)| *ttl > 0).count() as u64;
-                LeaseResponse::KeptAlive(renewed)
-            }
             LeaseRequest::TimeToLive { id, keys: true }
                 if keyspace.has_too_large_lease_keys(id) =>
             {
@@ -679,7 +640,9 @@ impl Shard {
                     keys,
                 }
             }
-            LeaseRequest::Grant { .. } | LeaseRequest::Revoke(_) => return,
+            LeaseRequest::Grant { .. } | LeaseRequest::Revoke(_) | LeaseRequest::KeepAlive(_) => {
+                return;
+            }
         };
         self.wait_at_head(recipient, Ok(Response::Lease(response)));
     }

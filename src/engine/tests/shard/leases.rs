@@ -386,9 +386,10 @@ fn renewals_pass_long_writes() {
             assert_eq!(group.member(at).shard.keyspace().head_revision(), before);
             assert_eq!(renewed(group.member(at), number), (before + 1, TTL_SECONDS));
         }
+        // The first round ends before the write is committed, and only the end of the lease relies on that write.
         assert_eq!(
             renewed(group.member(leader), of_keys),
-            (before + 1, last_ttl)
+            (before + i64::from(last_ttl == 0), last_ttl)
         );
     }
 }

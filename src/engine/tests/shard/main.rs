@@ -24,6 +24,7 @@ mod overload;
 mod prefixes;
 mod read_mode;
 mod reclaim;
+mod renewals;
 mod space;
 mod stall;
 mod timeouts;

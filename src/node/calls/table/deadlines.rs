@@ -54,7 +54,7 @@ impl<S: Sink> Calls<S> {
                 State::KeepAlives(stream) if lacks_leader && stream.body.frame.is_empty() => {
                     self.end(slot, &status::NO_LEADER);
                 }
-                State::KeepAlives(stream) if should_move && stream.is_asking => {
+                State::KeepAlives(stream) if should_move && stream.renewals.is_asking() => {
                     self.end(slot, &status::RENEW_ELSEWHERE);
                 }
                 State::Recipe(call) if lacks_leader => call.recipe.end(status::NO_LEADER),

@@ -1,17 +1,32 @@
-//! Streams of lease renewals: the messages that came while the shard was asked are its next question.
+//! Streams of lease renewals: their messages, their way to the shard, and their memory.
 
-use kontiki_engine::base::LeaseId;
-use kontiki_engine::base::limits::{KEEP_ALIVES_AT_ONCE, KEEP_ALIVES_WAITING_MAX};
+use std::task::Context;
+
+use kontiki_engine::base::{LeaseId, ShardId};
 use kontiki_engine::shard::LeaderLoss;
-use kontiki_engine::shard::event::{Answer, LeaseRequest, LeaseResponse, Refusal, Response};
+use kontiki_engine::shard::event::{
+    Answer, ClientRequest, LeaseRequest, LeaseResponse, Refusal, Response,
+};
+use kontiki_engine::shard::renewal_stream::RenewalStream;
 use kontiki_etcd::api::lease;
 use kontiki_etcd::api::method::Method;
 use kontiki_etcd::api::status;
+use slab::Slab;
 
-use super::{Calls, Sink};
+use super::{Calls, SHARD_FULL, Sink};
 use crate::calls::call::{Body, KeepAlives, State};
+use crate::driver::router::Session;
+use crate::limits::{EDGE_IDLE_CALLS_MAX, EDGE_RENEWAL_REQUESTS_MAX};
 use crate::observe::counters;
+use crate::observe::observer::Source;
 use crate::wire::grpc::{Assembler, Head, RequestFields};
+
+/// Requests of a connection's streams. Unlike other calls, a stream has many at a time, so they need tickets of their own.
+pub(super) struct Lane {
+    session: Session,
+    /// Slot of the call of each request, by the number in its ticket. It stays until the response, even if the call ends.
+    requests: Slab<u32>,
+}
 
 /// Returns when to send a call to another member, if it is the renewal stream of a Go client. After an error, that client
 /// opens a new stream at its next endpoint. Only `no leader` reaches its application.
@@ -29,10 +44,11 @@ impl<S: Sink> Calls<S> {
     /// Makes a call a stream of renewals, with its first message.
     pub(super) fn open_keep_alives(&mut self, slot: u32, first: LeaseId, assembler: Assembler) {
         let call = &mut self.calls[slot as usize];
+        let mut renewals = RenewalStream::default();
+        assert!(renewals.push(first), "a new stream has room");
         call.state = State::KeepAlives(Box::new(KeepAlives {
             assembler,
-            waiting: vec![first],
-            is_asking: false,
+            renewals,
             body: Body::default(),
             has_ended: false,
         }));
@@ -60,10 +76,10 @@ impl<S: Sink> Calls<S> {
                     .messages_received,
             );
             match renewed {
-                Ok(_) if stream.waiting.len() >= KEEP_ALIVES_WAITING_MAX => {
+                Ok(id) if stream.renewals.push(id) => {}
+                Ok(_) => {
                     return self.refuse(slot, "too many pending lease renewals on one stream");
                 }
-                Ok(id) => stream.waiting.push(id),
                 Err(status) => return self.end(slot, &status),
             }
         }
@@ -72,36 +88,90 @@ impl<S: Sink> Calls<S> {
         }
     }
 
-    /// Asks the shard for the next renewals, once the client has the responses to those before. Ends the stream after the
-    /// last one.
+    /// Submits the renewals that have arrived.
     pub(super) fn renew(&mut self, slot: u32) {
-        let State::KeepAlives(stream) = &mut self.calls[slot as usize].state else {
+        let call = &mut self.calls[slot as usize];
+        let State::KeepAlives(stream) = &mut call.state else {
             return;
         };
-        if stream.is_asking || !stream.body.frame.is_empty() {
-            return self.hold_keep_alives(slot);
-        }
-        if stream.waiting.is_empty() {
-            return match stream.has_ended {
-                true => self.end(slot, &status::OK),
-                false => self.hold_keep_alives(slot),
+        let lane = self.renewal_lane.get_or_insert_with(|| {
+            // The next pass registers the waker.
+            self.has_new_awaited = true;
+            Box::new(Lane {
+                session: self.edge.router.open(),
+                requests: Slab::new(),
+            })
+        });
+        let own = self.now + self.edge.config.request_timeout;
+        while let number = lane.requests.vacant_key() as u32
+            && let Some(leases) = stream.renewals.next_request(number)
+        {
+            let request = ClientRequest {
+                booked_bytes: None,
+                interest: None,
+                ticket: lane.session.ticket(number),
+                deadline: call.deadline.map_or(own, |deadline| deadline.min(own)),
+                caller: call.caller.clone(),
+                request: LeaseRequest::KeepAlive(leases).into(),
             };
+            let source = || Source::new(Method::LeaseKeepAlive.path(), self.client.address);
+            if lane.requests.len() >= EDGE_RENEWAL_REQUESTS_MAX
+                || !self
+                    .edge
+                    .submit(&lane.session, ShardId::ROOT, request, source)
+            {
+                return self.refuse(slot, SHARD_FULL);
+            }
+            lane.requests.insert(slot);
         }
-        stream.is_asking = true;
-        let count = stream.waiting.len().min(KEEP_ALIVES_AT_ONCE);
-        let renewed = stream.waiting.drain(..count).collect();
-        self.ask_shard(slot, LeaseRequest::KeepAlive(renewed).into());
-        if self.calls.contains(slot as usize) {
-            self.hold_keep_alives(slot);
-        }
+        self.advance(slot);
     }
 
-    /// Takes the shard's answer to a question of [`Calls::renew`].
-    pub(super) fn take_renewed(&mut self, slot: u32, answer: Answer) {
-        let State::KeepAlives(stream) = &mut self.calls[slot as usize].state else {
-            return;
+    /// Takes the shard's responses to renewals, through the empty buffer `answers`. Returns whether there were any.
+    pub(super) fn take_renewal_answers(
+        &mut self,
+        cx: &mut Context<'_>,
+        answers: &mut Vec<Answer>,
+    ) -> bool {
+        let Some(mut lane) = self.renewal_lane.take() else {
+            return false;
         };
-        stream.is_asking = false;
+        let are_ready = lane.session.poll_answers(cx, answers).is_ready();
+        for answer in answers.drain(..) {
+            if let Some(slot) = lane.requests.try_remove(answer.ticket.request as usize)
+                && let Some(call) = self.calls.get_mut(slot as usize)
+                && let State::KeepAlives(stream) = &mut call.state
+            {
+                stream.renewals.answered(answer);
+                self.advance(slot);
+            }
+        }
+        // Frees the room of a burst.
+        let is_oversized =
+            lane.requests.is_empty() && lane.requests.capacity() > EDGE_IDLE_CALLS_MAX;
+        self.renewal_lane = (!is_oversized).then_some(lane);
+        are_ready
+    }
+
+    /// Encodes the next response, once the last has left. Returns whether the stream has bytes to send. Ends the stream
+    /// after its last response, or at an error.
+    pub(super) fn take_renewed(&mut self, slot: u32) -> bool {
+        let call = &mut self.calls[slot as usize];
+        let State::KeepAlives(stream) = &mut call.state else {
+            return false;
+        };
+        if !stream.body.frame.is_empty() {
+            return true;
+        }
+        let Some(answer) = stream.renewals.next_response() else {
+            match stream.has_ended && stream.renewals.is_empty() {
+                true => self.end(slot, &status::OK),
+                false => self.hold_keep_alives(slot),
+            }
+            return false;
+        };
+        call.touched = self.now;
+        let header = self.edge.public_header(answer.header);
         let frames = match answer.result {
             Ok(Response::Lease(LeaseResponse::KeptAlive(leases))) => {
                 self.edge
@@ -109,7 +179,7 @@ impl<S: Sink> Calls<S> {
                     .of(Method::LeaseKeepAlive)
                     .messages_sent
                     .add(leases.len());
-                lease::kept_alive(&self.edge.identity, &answer.header, &leases)
+                lease::kept_alive(&self.edge.identity, &header, &leases)
             }
             Ok(_) => Err(status::WRONG_ANSWER),
             Err(Refusal::NoLeaderInTime) => Err(status::NO_LEADER),
@@ -119,22 +189,16 @@ impl<S: Sink> Calls<S> {
                 .unwrap_or(error.into())),
             Err(refusal) => Err(refusal.into()),
         };
-        match frames {
-            Ok(frame) => {
-                stream.body = Body { frame };
-                self.hold_keep_alives(slot);
-                self.advance(slot);
-            }
-            Err(status) => self.end(slot, &status),
-        }
+        let encoded = frames.map(|frame| stream.body = Body { frame });
+        encoded.map_err(|status| self.end(slot, &status)).is_ok()
     }
 
     /// Counts what a stream of renewals holds.
-    fn hold_keep_alives(&mut self, slot: u32) {
+    pub(super) fn hold_keep_alives(&mut self, slot: u32) {
         let State::KeepAlives(stream) = &self.calls[slot as usize].state else {
             return;
         };
-        let waiting = size_of_val(stream.waiting.as_slice()) + stream.assembler.held_bytes();
+        let waiting = stream.renewals.held_bytes() + stream.assembler.held_bytes();
         let held = waiting as u64 + stream.body.held_bytes();
         self.hold_or_refuse(slot, held);
     }

@@ -121,6 +121,8 @@ pub(crate) struct Calls<S: Sink> {
     renewing: Vec<u32>,
     /// Open streams of renewals.
     renewal_streams: usize,
+    /// Made for the first renewal.
+    renewal_lane: Option<Box<keep_alives::Lane>>,
     /// Watch streams with something to send.
     inbox: Rc<Inbox>,
     /// Large responses and backups whose next piece is awaited.
@@ -160,6 +162,7 @@ impl<S: Sink> Calls<S> {
             page_turns: None,
             renewing: Vec::new(),
             renewal_streams: 0,
+            renewal_lane: None,
             inbox: Rc::default(),
             awaited: Vec::new(),
             has_new_awaited: false,
@@ -572,6 +575,7 @@ impl<S: Sink> Calls<S> {
         for answer in answers.drain(..) {
             self.take_answer(answer);
         }
+        are_ready |= self.renewal_lane.is_some() && self.take_renewal_answers(cx, &mut answers);
         self.answers = answers;
         self.has_new_awaited = false;
         for slot in std::mem::take(&mut self.awaited) {
@@ -660,7 +664,6 @@ impl<S: Sink> Calls<S> {
                     Err(status) => self.drop_response(slot, &status),
                 }
             }
-            State::KeepAlives(_) => self.take_renewed(slot, answer),
             State::Backup(_) => self.take_checkpoint(slot, answer),
             State::Cancelled => drop(self.remove(slot)),
             _ => {}
@@ -722,7 +725,6 @@ impl<S: Sink> Calls<S> {
         let is_asking = match &call.state {
             State::Recipe(_) => return self.cancel_recipe(slot),
             State::Waiting => true,
-            State::KeepAlives(stream) => stream.is_asking,
             State::Backup(backup) => backup.messages.is_none(),
             _ => false,
         };

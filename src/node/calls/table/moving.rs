@@ -56,7 +56,7 @@ impl<S: Sink> Calls<S> {
         }
         let movable = |(_, call): (usize, &Call)| match &call.state {
             State::Waiting | State::Cancelled => Movable::Soon,
-            State::KeepAlives(stream) if stream.is_asking => Movable::Soon,
+            State::KeepAlives(stream) if stream.renewals.is_asking() => Movable::Soon,
             State::Stream(stream) if self.edge.watches.movable_count(stream.number).is_none() => {
                 Movable::Later
             }

@@ -118,6 +118,7 @@ impl<S: Sink> Calls<S> {
         let may_have_message = match self.calls[slot as usize].state {
             State::Recipe(_) => self.take_recipe_message(slot),
             State::Passed(_) => self.take_passed(slot),
+            State::KeepAlives(_) => self.take_renewed(slot),
             _ => true,
         };
         if !may_have_message {
@@ -127,7 +128,7 @@ impl<S: Sink> Calls<S> {
         let body = match &mut call.state {
             State::Sending(body) | State::Watching(body) => body,
             State::Large(large) if !large.1.frame.is_empty() => &mut large.1,
-            State::KeepAlives(stream) if !stream.body.frame.is_empty() => &mut stream.body,
+            State::KeepAlives(stream) => &mut stream.body,
             State::Passed(passed) => &mut passed.1,
             State::Backup(backup) if !backup.body.frame.is_empty() => &mut backup.body,
             State::Stream(stream) => {
@@ -187,6 +188,7 @@ impl<S: Sink> Calls<S> {
                 self.hold_stream(slot);
             }
             State::Recipe(_) => self.hold_recipe(slot),
+            State::KeepAlives(_) => self.hold_keep_alives(slot),
             // Counted from the beginning.
             State::Backup(_) | State::Large(_) | State::Passed(_) => {}
             _ => {
@@ -200,9 +202,10 @@ impl<S: Sink> Calls<S> {
     /// Goes on after a message was sent. Returns true if the call may have a further one.
     fn finish_message(&mut self, slot: u32) -> bool {
         match self.calls[slot as usize].state {
-            State::Stream(_) | State::Recipe(_) | State::Passed(_) => return true,
+            State::Stream(_) | State::Recipe(_) | State::Passed(_) | State::KeepAlives(_) => {
+                return true;
+            }
             State::Watching(_) => {}
-            State::KeepAlives(_) => self.renew(slot),
             State::Large(_) | State::Backup(_) => self.await_piece(slot),
             _ => self.end(slot, &status::OK),
         }

@@ -10,9 +10,6 @@
 //!
 //! The leader closes no forward that it has queued or begun. It keeps no responses: a write without an entry has had no
 //! effect, so another evaluation is as good as the first. A query costs a few bytes, whatever the size of the writes.
-//!
-//! A renewal may take effect twice. It is sent again at once and under its number, also to a leader with an older build.
-//! It goes to the leader of a later term without waiting for the log here.
 
 use std::collections::BTreeMap;
 
@@ -53,56 +50,27 @@ impl ClosedForwards {
 }
 
 impl Shard {
-    /// Repeats overdue renewals, and asks the leader about overdue writes.
+    /// Asks the leader about overdue writes.
     pub(in crate::shard) fn chase_overdue_forwards(&mut self, now: Instant) {
         let may_ask = self.may_write(Feature::OverdueForwards);
-        let (term, forwards) = (self.raft.term(), &mut self.requests.forwards);
-        let Some(leader) = self.raft.leader().filter(|_| !forwards.leader_lost) else {
+        let Some(leader) = self.connected_leader() else {
             return;
         };
         if self.settings.planted.has(Defect::ForwardNotResent) {
             return;
         }
-        let (mut end, mut of_earlier_terms) = (None, Vec::new());
+        let (term, forwards, mut end) = (self.raft.term(), &mut self.requests.forwards, None);
+        // A forward without a client still holds room for others.
         for (&number, sent) in &mut forwards.sent {
-            let renewal = sent
-                .write
-                .as_ref()
-                .filter(|write| write.request.is_renewal());
-            if renewal.is_some() && sent.term < Some(term) {
-                of_earlier_terms.push(number);
-            }
-            if sent.overdue > now || sent.term != Some(term) || sent.entry.is_some() {
-                continue;
-            }
-            sent.overdue = now + SHARD_FORWARD_OVERDUE;
-            match renewal {
-                Some(write) => {
-                    // Copies add to the load of a leader that is only slow.
-                    sent.overdue = sent.overdue + SHARD_FORWARD_OVERDUE;
-                    let renewal = PeerMessage::Forward {
-                        request: number,
-                        patience: sent.deadline.since(now),
-                        term: sent.term,
-                        user: write.caller.user().cloned(),
-                        body: write.request.clone(),
-                    };
-                    self.group.messages.push((leader, renewal));
-                }
-                // A forward without a client still holds room for others.
-                None => end = Some(number + 1),
+            if sent.overdue <= now && sent.term == Some(term) && sent.entry.is_none() {
+                sent.overdue = now + SHARD_FORWARD_OVERDUE;
+                end = Some(number + 1);
             }
         }
         if let Some(end) = end.filter(|_| may_ask) {
             let first = forwards.first;
             let query = PeerMessage::ForwardsOverdue(ForwardRange { term, first, end });
             self.group.messages.push((leader, query));
-        }
-        for number in of_earlier_terms {
-            let sent = self.requests.forwards.remove(number);
-            if let Some(write) = sent.and_then(|sent| sent.write) {
-                self.requests.put_back(write);
-            }
         }
     }
 

@@ -1,0 +1,343 @@
+//! The lane of lease renewals, from a member's clients to the leader's timers.
+//!
+//! A renewal travels in the messages of a write, but shares no queue and no limit with writes. It may take effect twice,
+//! so a follower repeats it until a leader responds. The leader resets the timers at once. Only the response waits:
+//!
+//! ```text
+//! arrived -> sent                                           at a follower
+//! arrived -> reset timers -+-> confirming -> response       at the leader
+//!                ^         +-> unsettled: the head is changing
+//!                '---------+-> clearing: an entry must clear a checkpoint
+//! ```
+//!
+//! A response needs a majority that has confirmed the leader, and the commit of the entries about its leases. It shows
+//! no key, so it waits for no apply, and only briefly for other entries.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::needs;
+use super::origin::{Origin, Outgoing};
+use super::pending::{Awaits, RequestKey};
+use crate::base::limits::{
+    RENEWAL_LAG_MAX, SHARD_FORWARD_OVERDUE, SHARD_QUEUE_REQUESTS_MAX, SHARD_RENEWED_LEASES_MAX,
+};
+use crate::base::planted::Defect;
+use crate::base::{Feature, Index, Instant, LeaseId, MemberId};
+use crate::keyspace::auth::Access;
+use crate::keyspace::steps::Steps;
+use crate::raft::{Role, Round};
+use crate::shard::Shard;
+use crate::shard::activity::Kind;
+use crate::shard::event::{
+    Caller, Header, LeaseRequest, LeaseResponse, MigrationRefusal, PeerMessage, Refusal, Response,
+    WriteRequest,
+};
+
+/// Steps of taking up a request, beside those of its leases.
+const REQUEST_STEPS: usize = 2;
+
+/// Pending renewals. Each is in one of the queues.
+#[derive(Default)]
+pub(crate) struct Renewals {
+    arrived: VecDeque<Renewal>,
+    /// By the number of the forward, with the time at which it is repeated.
+    sent: BTreeMap<u64, (Instant, Renewal)>,
+    unsettled: VecDeque<Renewal>,
+    clearing: VecDeque<Renewal>,
+    /// In the order of their rounds.
+    confirming: VecDeque<Confirming>,
+    /// Leases of all these renewals.
+    lease_count: usize,
+    /// Newest round that a majority has confirmed, whether or not its index is committed.
+    pub(crate) ended: Round,
+    /// Rounds and commit index at the last search for responses. A tick resets it.
+    searched: Option<(Round, Round, Index)>,
+}
+
+struct Renewal {
+    key: RequestKey,
+    caller: Caller,
+    leases: Vec<LeaseId>,
+}
+
+struct Confirming {
+    renewal: Renewal,
+    result: Result<Vec<(LeaseId, i64)>, Refusal>,
+    round: Round,
+    /// Index of the last entry that the result depends on.
+    relies_on: Index,
+    /// Index and revision of the head at the renewal.
+    head: (Index, i64),
+    /// Time from which the response does not wait for the index of its round.
+    lags_from: Instant,
+}
+
+impl Renewals {
+    fn len(&self) -> usize {
+        self.arrived.len()
+            + self.sent.len()
+            + self.unsettled.len()
+            + self.clearing.len()
+            + self.confirming.len()
+    }
+
+    /// Lets all renewals begin again, because the leader has changed.
+    pub(crate) fn restart(&mut self) {
+        let sent = std::mem::take(&mut self.sent).into_values();
+        self.arrived.extend(sent.map(|(_, renewal)| renewal));
+        self.arrived
+            .extend(self.confirming.drain(..).map(|it| it.renewal));
+        self.arrived.append(&mut self.clearing);
+        self.arrived.append(&mut self.unsettled);
+    }
+
+    pub(super) fn has_sent(&self, number: u64) -> bool {
+        self.sent.contains_key(&number)
+    }
+
+    pub(super) fn retain(&mut self, is_pending: impl Fn(RequestKey) -> bool) {
+        let mut keep = |renewal: &Renewal| {
+            let stays = is_pending(renewal.key);
+            self.lease_count -= renewal.leases.len() * usize::from(!stays);
+            stays
+        };
+        for queue in [&mut self.arrived, &mut self.unsettled, &mut self.clearing] {
+            queue.retain(&mut keep);
+        }
+        self.sent.retain(|_, (_, renewal)| keep(renewal));
+        self.confirming.retain(|it| keep(&it.renewal));
+    }
+}
+
+impl Shard {
+    pub(in crate::shard) fn take_renewal(
+        &mut self,
+        origin: Origin,
+        deadline: Instant,
+        caller: Caller,
+        leases: Vec<LeaseId>,
+    ) {
+        let renewals = &mut self.requests.renewals;
+        if renewals.len() >= SHARD_QUEUE_REQUESTS_MAX
+            || renewals.lease_count >= SHARD_RENEWED_LEASES_MAX
+        {
+            return self.refuse(origin, Refusal::TooManyRequests);
+        }
+        renewals.lease_count += leases.len();
+        let key = self.requests.add(origin, deadline, Awaits::Evaluation);
+        self.requests.renewals.arrived.push_back(Renewal {
+            key,
+            caller,
+            leases,
+        });
+    }
+
+    /// Returns whether a leader has renewals that wait only for a slice.
+    pub(in crate::shard) fn can_renew(&self) -> bool {
+        let renewals = &self.requests.renewals;
+        !renewals.arrived.is_empty() && self.raft.role() == Role::Leader
+            || !renewals.unsettled.is_empty() && self.settled_head().is_some()
+            || !renewals.clearing.is_empty() && self.may_evaluate()
+    }
+
+    /// Forwards new renewals. A leader renews for half of the slice.
+    pub(in crate::shard) fn run_renewals(&mut self, steps: &mut Steps) {
+        let renewals = &self.requests.renewals;
+        if renewals.arrived.is_empty() && renewals.unsettled.is_empty() {
+            return;
+        }
+        if self.raft.role() != Role::Leader {
+            return self.forward_renewals();
+        }
+        let head = self.settled_head();
+        if head.is_some() {
+            let renewals = &mut self.requests.renewals;
+            renewals.arrived.append(&mut renewals.unsettled);
+        }
+        self.activity.begin(Kind::LeaseKeepAlive.into());
+        let mut half = steps.half();
+        while let Some(first) = self.requests.renewals.arrived.front()
+            && self.prepare_check(self.auth_at_head(), &first.caller, &mut half)
+            && let Some(renewal) = self.requests.renewals.arrived.pop_front()
+        {
+            half.take_many(REQUEST_STEPS);
+            self.renew(renewal, head, &mut half);
+        }
+        steps.put_back(half);
+    }
+
+    fn renew(&mut self, renewal: Renewal, head: Option<(Index, i64)>, steps: &mut Steps) {
+        let permitted = self.authorize(self.auth_at_head(), &renewal.caller, steps, |check| {
+            needs::of_leases(Access::Write, &renewal.leases, check)
+        });
+        let result =
+            permitted.and_then(
+                |()| match self.state.cluster.migration_at_head().is_copy() {
+                    true => Err(MigrationRefusal::IsCopy.into()),
+                    false => Ok(self.reset_timers(&renewal.leases, steps)),
+                },
+            );
+        let Some(head) = head else {
+            return self.requests.renewals.unsettled.push_back(renewal);
+        };
+        let relies_on = match &result {
+            Ok(renewed) => self.renewals_rely_on(renewed, steps),
+            Err(_) => Some(head.0),
+        };
+        let Some(relies_on) = relies_on else {
+            return self.requests.renewals.clearing.push_back(renewal);
+        };
+        let renewed = result.iter().flatten().filter(|(_, ttl)| *ttl > 0);
+        self.counts.leases_renewed += renewed.count() as u64;
+        let mut round = self.raft.read();
+        if self.settings.planted.has(Defect::RenewalUnconfirmed) {
+            round = Round::default();
+        }
+        self.requests.renewals.confirming.push_back(Confirming {
+            renewal,
+            result,
+            round,
+            relies_on,
+            head,
+            lags_from: self.requests.pending.now + RENEWAL_LAG_MAX,
+        });
+    }
+
+    /// Logs the entry that the next renewal needs. Returns false if none needs one.
+    pub(in crate::shard) fn clear_for_renewal(&mut self, steps: &mut Steps) -> bool {
+        let Some(renewal) = self.requests.renewals.clearing.pop_front() else {
+            return false;
+        };
+        match self.clear_checkpoints(&renewal.leases, steps) {
+            Ok(()) => self.requests.renewals.unsettled.push_back(renewal),
+            Err(refusal) => self.finish_renewal(renewal, Header::default(), Err(refusal)),
+        }
+        true
+    }
+
+    /// Sends the responses that are true by now.
+    pub(in crate::shard) fn release_renewals(&mut self) {
+        let renewals = &mut self.requests.renewals;
+        let state @ (ended, confirmed, commit) = (
+            renewals.ended,
+            self.requests.reads.confirmed(),
+            self.raft.commit(),
+        );
+        if renewals.confirming.is_empty() || renewals.searched.replace(state) == Some(state) {
+            return;
+        }
+        let (now, term, mut kept) = (self.requests.pending.now, self.raft.term(), Vec::new());
+        while let Some(it) = self
+            .requests
+            .renewals
+            .confirming
+            .pop_front_if(|it| it.round <= ended)
+        {
+            let revision = if it.head.0 <= commit {
+                it.head.1
+            } else if it.relies_on <= commit && (it.round <= confirmed || it.lags_from <= now) {
+                self.state.keyspace.committed_revision()
+            } else {
+                kept.push(it);
+                continue;
+            };
+            let result = it.result.map(LeaseResponse::KeptAlive).map(Response::Lease);
+            self.finish_renewal(it.renewal, Header { revision, term }, result);
+        }
+        for it in kept.into_iter().rev() {
+            self.requests.renewals.confirming.push_front(it);
+        }
+    }
+
+    fn finish_renewal(
+        &mut self,
+        renewal: Renewal,
+        header: Header,
+        result: Result<Response, Refusal>,
+    ) {
+        self.requests.renewals.lease_count -= renewal.leases.len();
+        if let Some(request) = self.requests.pending.remove(renewal.key) {
+            self.requests.outgoing.push(Outgoing {
+                to: request.origin,
+                begun: request.begun,
+                // A follower does not wait for its log either.
+                index: Index(0),
+                header,
+                result,
+            });
+        }
+    }
+
+    fn forward_renewals(&mut self) {
+        let Some(leader) = self.connected_leader() else {
+            return;
+        };
+        while let Some(renewal) = self.requests.renewals.arrived.pop_front() {
+            let request = self.requests.pending.get(renewal.key);
+            if !request.is_some_and(|request| matches!(request.origin, Origin::Client(_))) {
+                self.finish_renewal(renewal, Header::default(), Err(Refusal::LeaderChanged));
+                continue;
+            }
+            let number = self.requests.forwards.take_number();
+            let overdue = self.requests.pending.now + SHARD_FORWARD_OVERDUE;
+            self.send_renewal(leader, number, overdue, renewal);
+        }
+    }
+
+    fn send_renewal(&mut self, leader: MemberId, number: u64, overdue: Instant, renewal: Renewal) {
+        let pending = &self.requests.pending;
+        let request = pending
+            .get(renewal.key)
+            .expect("a renewal in the lane is pending");
+        let message = PeerMessage::Forward {
+            request: number,
+            patience: request.deadline.since(pending.now),
+            term: None,
+            user: renewal
+                .caller
+                .user()
+                .filter(|_| self.may_write(Feature::Auth))
+                .cloned(),
+            body: WriteRequest::Lease(LeaseRequest::KeepAlive(renewal.leases.clone())),
+        };
+        self.group.messages.push((leader, message));
+        self.requests
+            .renewals
+            .sent
+            .insert(number, (overdue, renewal));
+    }
+
+    /// Repeats overdue renewals under their numbers, so that a late response counts too.
+    pub(in crate::shard) fn tick_renewals(&mut self, now: Instant) {
+        self.requests.renewals.searched = None;
+        let Some(leader) = self.connected_leader() else {
+            return;
+        };
+        let overdue = self
+            .requests
+            .renewals
+            .sent
+            .extract_if(.., |_, (overdue, _)| *overdue <= now);
+        for (number, (_, renewal)) in Vec::from_iter(overdue) {
+            // Copies add to the load of a leader that is only slow.
+            self.send_renewal(leader, number, now + 2 * SHARD_FORWARD_OVERDUE, renewal);
+        }
+    }
+
+    /// Takes the leader's response. After an error that may pass, the renewal waits to be repeated.
+    pub(super) fn take_renewed(
+        &mut self,
+        from: MemberId,
+        number: u64,
+        header: Header,
+        result: Result<Response, Refusal>,
+    ) {
+        let may_pass = matches!(result, Err(refusal) if refusal.is_without_effect() || refusal == Refusal::TimedOut);
+        if !may_pass
+            && self.raft.leader() == Some(from)
+            && let Some((_, renewal)) = self.requests.renewals.sent.remove(&number)
+        {
+            self.finish_renewal(renewal, header, result);
+        }
+    }
+}
