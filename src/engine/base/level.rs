@@ -13,7 +13,7 @@ impl FeatureLevel {
     /// Level of the first release, which announces none.
     pub const FIRST: FeatureLevel = FeatureLevel(0);
     /// Highest level that this build knows.
-    pub const NEWEST: FeatureLevel = FeatureLevel(11);
+    pub const NEWEST: FeatureLevel = FeatureLevel(12);
 }
 
 impl fmt::Display for FeatureLevel {
@@ -73,6 +73,8 @@ pub enum Feature {
     OverdueForwards,
     /// Followers whose promise for a read lease has a fixed length, and that report their whole log to a read round.
     ReadPromises,
+    /// A leader's response that only names the revision at which the follower builds it.
+    LocalResponses,
 }
 
 impl Feature {
@@ -102,6 +104,7 @@ impl Feature {
             Feature::PeerPings | Feature::OverdueForwards | Feature::ReadPromises => {
                 FeatureLevel(11)
             }
+            Feature::LocalResponses => FeatureLevel(12),
         }
     }
 }

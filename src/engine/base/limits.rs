@@ -485,6 +485,10 @@ pub const RECLAIM_CHANGES_PER_VERSION: usize = 2;
 /// Bytes of requests that a member has sent to one leader and that are not answered, beside one of any size: half of
 /// what may wait for that connection, where answers wait too. Above it they wait before they are sent.
 pub const SHARD_FORWARDED_BYTES_MAX: u64 = 16 * MIB;
+/// Size above which a follower builds the response to its forward. Smaller responses to all its forwards fit into the
+/// leader's queue for it.
+pub const SHARD_SENT_RESPONSE_BYTES_MAX: u64 =
+    (PEER_CLIENT_QUEUED_BYTES_MAX / SHARD_FORWARDED_REQUESTS_MAX / 2) as u64;
 /// Time for which an expired request still counts, unless it is answered or its connection ends first: it may still
 /// wait for a slow connection.
 pub const SHARD_FORWARDED_LINGER: Duration = Duration::from_secs(30);

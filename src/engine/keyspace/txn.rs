@@ -299,6 +299,16 @@ enum Frame {
     Deletion(DeleteRangeRequest),
 }
 
+impl From<TxnRequest> for Frame {
+    fn from(request: TxnRequest) -> Frame {
+        Frame::Compares {
+            left: request.compare.into_iter(),
+            success: request.success,
+            failure: request.failure,
+        }
+    }
+}
+
 /// A walk over an interval to decide whether all its live keys satisfy a compare.
 #[derive(Debug)]
 struct Probe {
@@ -327,17 +337,24 @@ impl PlanJob {
                 "writes are planned against the head"
             );
         }
-        let left = request.compare.into_iter();
-        let frame = Frame::Compares {
-            left,
-            success: request.success,
-            failure: request.failure,
-        };
-        let mut job = PlanJob::start(keyspace, view, frame);
+        let mut job = PlanJob::start(keyspace, view, request.into());
         if view == View::Committed {
             job.pin = Some(keyspace.pins.pin(job.revision));
         }
         job
+    }
+
+    /// Plans a transaction again that changed nothing at `revision`. `None` if that revision is not readable.
+    #[must_use]
+    pub fn repeat(keyspace: &mut Keyspace, request: TxnRequest, revision: i64) -> Option<PlanJob> {
+        let job = PlanJob::start(keyspace, View::Committed, request.into());
+        (job.floor..=job.revision)
+            .contains(&revision)
+            .then(|| PlanJob {
+                revision,
+                pin: Some(keyspace.pins.pin(revision)),
+                ..job
+            })
     }
 
     /// Makes the plan fail with a [`WriteLimit`] if the write reads more than `keys_max` keys, or if its response could
@@ -481,16 +498,12 @@ impl PlanJob {
                 self.effects.push(effect);
                 self.steps.push(Step::Effect { prev_kv });
             }
-            RequestOp::DeleteRange(request) => self.deletion(keyspace, request, steps),
-            RequestOp::Txn(request) => {
-                let left = request.compare.into_iter();
-                let (success, failure) = (request.success, request.failure);
-                self.frames.push(Frame::Compares {
-                    left,
-                    success,
-                    failure,
-                });
+            // Only a repeated transaction has deletions in this view.
+            RequestOp::DeleteRange(_) if self.view == View::Committed => {
+                self.steps.push(Step::NothingDeleted)
             }
+            RequestOp::DeleteRange(request) => self.deletion(keyspace, request, steps),
+            RequestOp::Txn(request) => self.frames.push(request.into()),
         }
         Ok(())
     }

@@ -672,6 +672,10 @@ pub enum Refusal {
          written: check the log of the failed leader before you retry"
     )]
     LeaderFailedInEvaluation,
+    /// A forwarded transaction has changed nothing, and its response is large. The follower builds that response at the
+    /// revision in the header. No client gets this.
+    #[error("the response is to be built by the follower")]
+    RespondLocally,
     /// The leader has measured delays that a new timeout does not cover.
     #[error(
         "the election timeout is too short for the measured round trips and syncs, or for the kernel's retransmission timeout"

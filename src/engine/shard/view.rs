@@ -48,7 +48,9 @@ impl Shard {
     }
 
     pub(super) fn can_read(&self) -> bool {
-        (self.requests.reads.has_work() || self.has_due_v2_waiters())
+        (self.requests.reads.has_work()
+            || self.has_due_v2_waiters()
+            || self.has_due_local_response())
             && self.has_auth()
             && self.has_keys()
     }

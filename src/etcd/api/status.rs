@@ -273,7 +273,9 @@ impl From<Refusal> for Status {
             Refusal::NoLeaderInTime => DEADLINE_EXCEEDED,
             Refusal::TimedOutBy(Outage::LeaderFailed) => TIMED_OUT_LEADER_FAILED,
             Refusal::TimedOutBy(Outage::ConnectionLost) => TIMED_OUT_CONNECTION_LOST,
-            Refusal::TooManyRequests | Refusal::NeedsRoom(_) => TOO_MANY_REQUESTS,
+            Refusal::TooManyRequests | Refusal::NeedsRoom(_) | Refusal::RespondLocally => {
+                TOO_MANY_REQUESTS
+            }
             Refusal::NoSpace => NO_SPACE,
             Refusal::Corrupt => CORRUPT,
             Refusal::TooLarge => REQUEST_TOO_LARGE,

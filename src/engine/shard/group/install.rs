@@ -414,6 +414,7 @@ impl Shard {
         let unknown = waiters.truncate(committed);
         // The place of a read in the old state is gone. Its client can ask again.
         let reading = self.requests.reads.drop_running();
+        self.requests.forwards.local.restart();
         for waiter in undone {
             self.retry_write(waiter.key);
         }

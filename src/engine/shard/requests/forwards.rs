@@ -19,7 +19,8 @@
 //! told so as soon as no entry can follow. A forward without a term, of a change of the members for example, may have taken
 //! effect when its leader dies. It is never sent again, and its client is told so at the deadline.
 //!
-//! A forward or its response may also be lost within a term ([`overdue`]).
+//! A forward or its response may also be lost within a term ([`overdue`]). A large response never crosses the link: this
+//! member builds it from the entry, or without one ([`local`]).
 //!
 //! If a leader refuses a forward without an effect, because it leads no longer or is full, the write takes its turn among
 //! the writes that wait, for the next leader or for another try. A leader sends no forward on.
@@ -28,10 +29,12 @@
 //! to it, down to one, which probes for room. Each response adds one, and each tick without a refusal doubles them: a
 //! response that is late or lost holds up nothing else.
 
+mod local;
 pub(crate) mod overdue;
 
 use std::collections::BTreeMap;
 
+use self::local::LocalResponses;
 use super::origin::{Origin, Outgoing};
 use super::pending::RequestKey;
 use super::size::{answer_bytes, request_cost_bytes};
@@ -80,6 +83,7 @@ pub(crate) struct Forwards {
     answered: BTreeMap<(Index, u64), Answered>,
     /// Memory of those responses, about.
     answered_bytes: u64,
+    pub(crate) local: LocalResponses,
     /// Newest term with a committed entry here: the fate of every forward of an earlier term is decided.
     decided_term: Term,
     /// Oldest response to a query for overdue forwards whose index is not committed here.
@@ -161,6 +165,7 @@ impl Forwards {
             leader_lost: false,
             answered: BTreeMap::new(),
             answered_bytes: 0,
+            local: LocalResponses::default(),
             decided_term: Term(0),
             closed: None,
         }
@@ -179,7 +184,7 @@ impl Forwards {
             && fits(self.remembered, REMEMBERED_BYTES_MAX)
             && self.remembered.requests < REMEMBERED_REQUESTS_MAX
             && load.requests < self.requests_max
-            && load.requests + self.answered.len() < SHARD_FORWARDED_REQUESTS_MAX
+            && load.requests + self.answered.len() + self.local.len() < SHARD_FORWARDED_REQUESTS_MAX
             && self.answered_bytes < SHARD_FORWARDED_ANSWERS_BYTES_MAX / 2
     }
 
@@ -390,6 +395,7 @@ impl Forwards {
             }
             stays
         });
+        self.local.retain(&keep);
         let held = &mut self.answered_bytes;
         self.answered.retain(|_, answered| {
             let keep = keep(answered.key);
@@ -571,6 +577,10 @@ impl Shard {
             }
             _ if leads => self.requests.forwards.leader_answered(),
             _ => {}
+        }
+        if matches!(result, Err(Refusal::RespondLocally)) {
+            let local = &mut self.requests.forwards.local;
+            return local.insert((index, number), write, header.revision);
         }
         let answered = Answered::new(write, header, result);
         self.requests.forwards.keep(number, index, answered);

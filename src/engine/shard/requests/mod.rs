@@ -46,6 +46,7 @@ use self::writes::{QueuedWrite, Writes};
 use super::activity::{Kind, Work};
 use super::event::{Caller, WriteRequest};
 use super::state::evaluate::WriteJob;
+use crate::base::limits::SHARD_SENT_RESPONSE_BYTES_MAX;
 use crate::base::{Index, Instant, MemberId, Term};
 
 /// Pending requests and their work.
@@ -161,7 +162,7 @@ impl Requests {
     }
 
     /// Sends the responses whose index is committed, and whose space is free if they wait for that. A member that forwarded
-    /// a write and `has` its entry when that is committed makes the response itself.
+    /// a write and `has` its entry when that is committed makes the response itself. It always makes a large one.
     pub(crate) fn release(
         &mut self,
         committed: Index,
@@ -193,7 +194,9 @@ impl Requests {
             if let Teller::ThisMember(number) = waiter.teller {
                 forwards.done(number);
             }
-            let is_told = matches!(waiter.teller, Teller::Member(id) if has(id, waiter.index));
+            let is_large = || size::answer_bytes(&waiter.result) > SHARD_SENT_RESPONSE_BYTES_MAX;
+            let is_told =
+                matches!(waiter.teller, Teller::Member(id) if has(id, waiter.index) || is_large());
             match waiter.reclaim_through {
                 Some(revision) if revision > reclaimed && !is_told => {
                     physical.push((revision, waiter));

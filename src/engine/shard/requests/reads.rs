@@ -170,6 +170,11 @@ impl Shard {
         if !self.has_keys() {
             return;
         }
+        if self.has_due_local_response() {
+            let mut half = steps.half();
+            self.build_local_responses(&mut half);
+            steps.put_back(half);
+        }
         if self.has_due_v2_waiters() {
             let mut half = steps.half();
             self.wake_v2_waiters(&mut half);

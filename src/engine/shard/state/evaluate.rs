@@ -16,8 +16,8 @@ use super::cluster::ClusterChange;
 use super::entry::{EntryBody, ForwardId, ForwardedEffects};
 use super::plan::{Planning, plan};
 use crate::base::limits::{
-    SHARD_STAGED_BYTES_MAX, SHARD_UNCOMMITTED_BYTES_MAX, SHARD_UNCOMMITTED_ENTRIES_MAX,
-    WRITE_RESPONSE_BYTES_MAX,
+    SHARD_SENT_RESPONSE_BYTES_MAX, SHARD_STAGED_BYTES_MAX, SHARD_UNCOMMITTED_BYTES_MAX,
+    SHARD_UNCOMMITTED_ENTRIES_MAX, WRITE_RESPONSE_BYTES_MAX,
 };
 use crate::base::planted::Defect;
 use crate::base::{Feature, Index, Term};
@@ -34,6 +34,7 @@ use crate::shard::event::{
 };
 use crate::shard::requests::needs;
 use crate::shard::requests::pending::RequestKey;
+use crate::shard::requests::size::answer_bytes;
 use crate::shard::requests::waiters::{Teller, Waiter};
 use crate::shard::requests::writes::QueuedWrite;
 
@@ -493,6 +494,15 @@ impl Shard {
         result: Result<Response, Refusal>,
     ) {
         let revision = self.state.keyspace.head_revision();
+        let is_local = recipient.forward.is_some()
+            && matches!(result, Ok(Response::Txn(_)))
+            && answer_bytes(&result) > SHARD_SENT_RESPONSE_BYTES_MAX
+            && self.may_write(Feature::LocalResponses);
+        let result = if is_local {
+            Err(Refusal::RespondLocally)
+        } else {
+            result
+        };
         let waiter = waiter(recipient, self.raft.last_index(), revision, result);
         if self
             .settings

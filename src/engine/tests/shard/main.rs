@@ -25,6 +25,7 @@ mod prefixes;
 mod read_mode;
 mod reclaim;
 mod renewals;
+mod responses;
 mod space;
 mod stall;
 mod timeouts;

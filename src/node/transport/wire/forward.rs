@@ -88,7 +88,7 @@ enum Outcome {
 }
 
 /// Numbers of refusals. A number is never used again for another one.
-const REFUSALS: [(u8, Refusal); 64] = [
+const REFUSALS: [(u8, Refusal); 65] = [
     (1, Refusal::NoLeader),
     (2, Refusal::LeaderChanged),
     (3, Refusal::TimedOut),
@@ -102,6 +102,7 @@ const REFUSALS: [(u8, Refusal); 64] = [
     (11, Refusal::Downgraded),
     (12, Refusal::LeaderFailedInEvaluation),
     (13, Refusal::TimeoutTooShort),
+    (14, Refusal::RespondLocally),
     (20, Refusal::Keyspace(KeyspaceError::KeyNotFound)),
     (21, Refusal::Keyspace(KeyspaceError::LeaseNotFound)),
     (22, Refusal::Keyspace(KeyspaceError::Compacted)),

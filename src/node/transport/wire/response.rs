@@ -251,6 +251,7 @@ impl ToMirror<Refusal> for event::Refusal {
             | Of::Migration(_)
             | Of::SpansShards(..)
             | Of::LeaderFailedInEvaluation
+            | Of::RespondLocally
             | Of::Auth(_)
             | Of::Keyspace(Keyspace::LeaseExists) => Refusal::TimedOut,
             Of::TooManyRequests | Of::NeedsRoom(_) => Refusal::TooManyRequests,

@@ -52,7 +52,7 @@ func TestDowngrade(t *testing.T) {
 		shows("3.6")
 		if members[0].Kind.Name == "kontiki" {
 			// The data alone would need only level 3.
-			awaitSeries(t, members[0], "kontiki_feature_level", 11, many)
+			awaitSeries(t, members[0], "kontiki_feature_level", 12, many)
 		}
 		step(pb.DowngradeRequest_CANCEL, "")
 		shows("3.7")
