@@ -65,7 +65,7 @@ pub enum Feature {
     TimeoutPolicy,
     /// Priorities of leaders.
     Priorities,
-    /// Checkpoints of leases after a short term.
+    /// Checkpoints of leases after a short term. Every build of this level limits their time to the TTL.
     ElectionCheckpoints,
     /// Pings on idle peer connections.
     PeerPings,

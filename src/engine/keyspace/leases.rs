@@ -27,6 +27,7 @@ pub struct Lease {
     pub ttl_seconds: i64,
     /// Time that was left at its last checkpoint, in seconds. Zero if it has none, or was renewed since.
     /// Negated if snapshots must leave it out: without its own gate, etcd would never clear it, and cut each renewal short.
+    /// A negated time of at least the TTL is a *countdown*, which does not shorten the lease.
     pub remaining_seconds: i64,
     /// Index of the entry that granted it.
     granted: Index,
@@ -41,6 +42,15 @@ impl Lease {
             ttl_seconds: self.ttl_seconds,
             generation: self.generation,
         }
+    }
+
+    pub fn has_countdown(&self) -> bool {
+        self.remaining_seconds < 0 && self.remaining_seconds.saturating_neg() >= self.ttl_seconds
+    }
+
+    /// Returns whether a new leader would give it less than its TTL.
+    pub fn has_checkpoint(&self) -> bool {
+        self.remaining_seconds != 0 && !self.has_countdown()
     }
 
     /// Returns the index of the last entry that a renewal relies on.
@@ -98,7 +108,7 @@ pub struct LeaseTimer {
     pub ends_ms: u64,
     /// Time of the next look at the lease.
     pub wakes_ms: u64,
-    /// Index of the last entry by which this leader has set or cleared its checkpoint.
+    /// Index of the last entry by which this leader has cleared its checkpoint.
     pub checkpointed: Index,
 }
 

@@ -9,8 +9,10 @@
 //! A *checkpoint* logs how much time a lease has left, and a new leader starts from that. A renewal clears it by an entry,
 //! and its response waits for that entry's commit. With the gate `LeaseCheckpoint`, long leases get checkpoints at intervals.
 //!
-//! A run of elections must not keep a lease alive. So if the previous term was too short to end a lease, the lease gets
-//! checkpoints until its first renewal in this term. Their intervals double, which records at least half of each term.
+//! A run of elections must not keep a lease alive. So if the previous term was too short to end a lease, the leader logs
+//! the time for which it stays unrenewed. The intervals double, which records at least half of each term. The record
+//! begins as a *countdown* from twice the TTL, and becomes a checkpoint when it falls below the TTL. So only a lease that
+//! was unrenewed for a whole TTL makes a renewal wait for a commit. A renewal clears a countdown in the background.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -156,11 +158,11 @@ impl Leading {
         self.previous_term_ms.saturating_sub(self.extension_ms) / 2 < ttl_ms
     }
 
-    /// Returns the time from the election to the first checkpoint of a lease that may outlast this term.
+    /// Returns the time from the election to the first record of a lease that may outlast this term, in whole seconds.
     ///
-    /// After a checkpoint, a renewal needs a commit, which a bad network may hold up. Clients renew after a third of the
-    /// TTL. So the leader waits for half of it, unless two terms in a row were too short for that.
-    fn first_checkpoint_ms(&self, ttl_seconds: i64, timer: &LeaseTimer) -> u64 {
+    /// Clients renew after a third of the TTL, and records of all their leases would fill the log. So the leader waits
+    /// for half of it, unless two terms in a row were too short for that.
+    fn first_record_ms(&self, ttl_seconds: i64, timer: &LeaseTimer) -> u64 {
         let ttl_ms = millis(ttl_seconds);
         let may_wait = self.has_full_ttl(ttl_ms, timer.ends_ms)
             && self.longer_term_ms >= ttl_ms / 2 + FIRST_CHECKPOINT_MS_MIN;
@@ -169,7 +171,31 @@ impl Leading {
         } else {
             self.previous_term_ms / 4
         };
-        wait_ms.max(FIRST_CHECKPOINT_MS_MIN)
+        (wait_ms - wait_ms % 1_000).max(FIRST_CHECKPOINT_MS_MIN)
+    }
+
+    /// Returns the next [`Lease::remaining_seconds`] of a lease that has `left_seconds`, or `None` for no change.
+    fn next_record(&self, lease: &Lease, left_seconds: i64, now_ms: u64) -> Option<i64> {
+        let ttl = lease.ttl_seconds;
+        let checkpoint = (0 < left_seconds && left_seconds < ttl).then_some(left_seconds);
+        if millis(ttl) > self.interval_ms && checkpoint.is_some() {
+            return checkpoint;
+        }
+        if !self.may_outlast_term(ttl, &lease.timer) {
+            return lease.has_countdown().then_some(0);
+        }
+        if lease.has_checkpoint() {
+            return checkpoint.map(|seconds| -seconds);
+        }
+        // Any previous check was at half of this time.
+        let led_ms = now_ms - self.since_ms;
+        let is_first = led_ms < 2 * self.first_record_ms(ttl, &lease.timer);
+        let passed_seconds = (if is_first { led_ms } else { led_ms / 2 } / 1_000).cast_signed();
+        let before = match lease.remaining_seconds {
+            0 => ttl.saturating_mul(2),
+            countdown => countdown.saturating_neg(),
+        };
+        checkpoint.map(|seconds| -seconds.max(before - passed_seconds))
     }
 
     /// Schedules the next look at a lease: at its end, or at its next checkpoint.
@@ -182,7 +208,7 @@ impl Leading {
     ) {
         let mut interval_ms = self.interval_ms;
         if self.may_outlast_term(ttl_seconds, timer) {
-            let first_ms = self.first_checkpoint_ms(ttl_seconds, timer);
+            let first_ms = self.first_record_ms(ttl_seconds, timer);
             interval_ms = interval_ms.min(first_ms.max(now_ms - self.since_ms));
         }
         // A renewal ends the extension, so the lease may be over a whole time from now.
@@ -365,22 +391,22 @@ impl LeaseTimers {
         let Some(leading) = &mut self.leading else {
             return Vec::new();
         };
-        let (ids, interval_ms) = (
-            std::mem::take(&mut leading.to_checkpoint),
-            leading.interval_ms,
-        );
+        let ids = std::mem::take(&mut leading.to_checkpoint);
         let remaining = |id| {
             let left_ms = self
                 .end_ms(keyspace, id)
                 .saturating_sub(self.clock.now_ms());
             let mut seconds = left_ms.div_ceil(1_000).max(1).cast_signed();
-            let ttl = keyspace.lease(id)?.ttl_seconds;
+            let lease = keyspace.lease(id)?;
             if planted.has(Defect::ElapsedTimeRecorded) {
-                seconds = ttl - seconds;
+                seconds = lease.ttl_seconds - seconds;
             }
-            let is_of_gate = millis(ttl) > interval_ms;
-            (0 < seconds && seconds < ttl)
-                .then_some((id, if is_of_gate { seconds } else { -seconds }))
+            Some((
+                id,
+                self.leading
+                    .as_ref()?
+                    .next_record(lease, seconds, self.clock.now_ms())?,
+            ))
         };
         ids.into_iter().filter_map(remaining).collect()
     }
@@ -402,7 +428,15 @@ impl LeaseTimers {
     }
 
     /// Gives a lease its whole time again. Returns that in seconds, and zero if there is no such lease.
-    fn renew(&self, keyspace: &mut Keyspace, id: LeaseId) -> i64 {
+    fn renew(&mut self, keyspace: &mut Keyspace, id: LeaseId) -> i64 {
+        // Without room, the next renewal clears the countdown.
+        if keyspace.has_lease_checkpoints()
+            && keyspace.lease(id).is_some_and(Lease::has_countdown)
+            && let Some(leading) = &mut self.leading
+            && leading.to_checkpoint.len() < LEASES_DUE_MAX
+        {
+            leading.to_checkpoint.push(id);
+        }
         let Some((ttl, timer)) = keyspace.lease_timer_mut(id) else {
             return 0;
         };
@@ -504,16 +538,17 @@ impl Shard {
 
     /// Logs the checkpoints of leases that are due. Returns false if there are none.
     pub(in crate::shard) fn checkpoint_leases(&mut self, steps: &mut Steps) -> bool {
-        let leases = self
+        let mut leases = self
             .leases
             .take_checkpoints(&self.state.keyspace, self.settings.planted);
         if leases.is_empty() {
             return false;
         }
         // A lease without this checkpoint only lasts longer. With a checkpoint that cannot commit, it could not be renewed.
-        let may_commit =
-            !(self.stopping || self.storage.is_full() || self.raft.is_commit_stalled());
-        if self.may_write(Feature::LeaseCheckpoints) && may_commit {
+        leases.retain(|(_, seconds)| *seconds == 0 || !self.raft.is_commit_stalled());
+        if self.may_write(Feature::LeaseCheckpoints)
+            && !(leases.is_empty() || self.stopping || self.storage.is_full())
+        {
             let _logged = self.log_checkpoints(&leases, steps);
         }
         true
@@ -526,11 +561,8 @@ impl Shard {
         steps: &mut Steps,
     ) -> Result<(), Refusal> {
         let keyspace = &self.state.keyspace;
-        let has_checkpoint = |id: &&LeaseId| {
-            keyspace
-                .lease(**id)
-                .is_some_and(|lease| lease.remaining_seconds != 0)
-        };
+        let has_checkpoint =
+            |id: &&LeaseId| keyspace.lease(**id).is_some_and(Lease::has_checkpoint);
         let leases: Vec<_> = ids
             .iter()
             .filter(has_checkpoint)
@@ -539,7 +571,13 @@ impl Shard {
         if leases.is_empty() {
             return Ok(());
         }
-        self.log_checkpoints(&leases, steps)
+        self.log_checkpoints(&leases, steps)?;
+        for (id, _) in leases {
+            if let Some((_, timer)) = self.state.keyspace.lease_timer_mut(id) {
+                timer.checkpointed = self.raft.last_index();
+            }
+        }
+        Ok(())
     }
 
     fn log_checkpoints(
@@ -553,11 +591,6 @@ impl Shard {
         self.carry_out(Recipient::NOBODY, plan, steps);
         if self.raft.last_index() == last {
             return Err(Refusal::TooManyRequests);
-        }
-        for (id, _) in leases {
-            if let Some((_, timer)) = self.state.keyspace.lease_timer_mut(*id) {
-                timer.checkpointed = self.raft.last_index();
-            }
         }
         Ok(())
     }
@@ -597,7 +630,7 @@ impl Shard {
                 let index = match keyspace.lease(id) {
                     None => keyspace.lease_absent_from(id, steps),
                     Some(_) if ttl_seconds == 0 => last,
-                    Some(lease) if lease.remaining_seconds != 0 => return None,
+                    Some(lease) if lease.has_checkpoint() => return None,
                     Some(lease) => lease.logged().min(last),
                 };
                 Some(highest.max(index))

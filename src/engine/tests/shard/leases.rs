@@ -296,7 +296,8 @@ fn shortest_time_of_a_lease() {
     assert_eq!(group.lease(MemberId(3), short), granted);
 }
 
-/// Goal: in a run of elections an unrenewed lease expires, but not early. A lease that is renewed now and then does not.
+/// Goal: in a run of elections an unrenewed lease expires once twice its TTL is recorded, a second in each term.
+/// A lease that is renewed now and then does not.
 #[test]
 fn elections_keep_no_lease_alive() {
     let mut group = Group::start(3, 1 << 20);
@@ -313,22 +314,50 @@ fn elections_keep_no_lease_alive() {
         }
         match term {
             ..=6 => assert_eq!(group.keys(first).len(), 2),
-            12.. => assert_eq!(group.keys(first), ["renewed"]),
+            22.. => assert_eq!(group.keys(first), ["renewed"]),
             _ => {}
         }
     }
     group.assert_same();
 }
 
+/// Goal: whatever the length of the terms, an abandoned lease ends within five TTLs.
+#[test]
+fn terms_of_any_length_end_a_lease() {
+    for term_ms in [1_200, 1_900, 3_500, 5_900, 7_000, 9_900] {
+        let mut group = Group::start(3, 1 << 20);
+        group.grant_with_key(MemberId(1), 7, "a");
+        for _ in 0..5 * TTL.as_millis() as u64 / term_ms {
+            let (leader, next) = (group.leader(), group.followers()[0]);
+            let moved = group.call(leader, LocalRequest::MoveLeader(next).into());
+            moved.expect("the follower is in sync");
+            group.run(Duration::from_millis(term_ms));
+        }
+        assert!(group.keys(MemberId(1)).is_empty(), "{term_ms}");
+    }
+}
+
 /// Goal: after a long time without a leader, a holder gets more than the time that its lease had left.
 #[test]
 fn outage_extends_the_remaining_time() {
     let mut group = Group::start(3, 1 << 20);
-    let (first, next) = (group.leader(), group.followers()[0]);
+    let first = group.leader();
     group.grant_with_key(first, 7, "a");
-    let moved = group.call(first, LocalRequest::MoveLeader(next).into());
-    moved.expect("the follower is in sync");
-    group.run(SECOND * 17 / 2);
+    let remaining = |group: &mut Group| {
+        group
+            .member(first)
+            .shard
+            .keyspace()
+            .lease(LeaseId(7))
+            .unwrap()
+            .remaining_seconds
+    };
+    while remaining(&mut group) != -2 {
+        let (leader, next) = (group.leader(), group.followers()[0]);
+        let moved = group.call(leader, LocalRequest::MoveLeader(next).into());
+        moved.expect("the follower is in sync");
+        group.run(SECOND * 3 / 2);
+    }
     group.cut_off.extend((1..=3).map(MemberId));
     group.run(20 * SECOND);
     group.cut_off.clear();

@@ -465,15 +465,18 @@ fn renewal_ends_the_extension() {
     }
 }
 
-/// Goal: extensions keep no lease alive, although each leader fails before they end.
+/// Goal: extensions keep no lease alive, although each leader fails before they end, and forgets the earlier terms.
 #[test]
 fn failovers_keep_no_lease_alive() {
     for (ttl_seconds, term_ms) in [(2, 1_500), (2, 3_000), (2, 4_500), (1, 2_000)] {
         let timeout = Duration::from_millis(500 * ttl_seconds);
         let mut cluster = Cluster::start(3, |settings| settings.election_timeout = timeout);
         cluster.grant(ttl_seconds.cast_signed());
-        for _ in 0..4 {
+        // The countdown takes up to one term for each second.
+        for _ in 0..4 + ttl_seconds {
+            let leader = cluster.group.leader();
             kill_leader(&mut cluster);
+            cluster.restart(leader, |_| {});
             cluster.run(100);
             cluster.heal();
             cluster.run(term_ms);
@@ -525,19 +528,23 @@ fn slow_path_causes_no_copies_of_entries() {
     }
 }
 
-/// Goal: one short term gives a healthy client's lease no checkpoint, so its renewal needs no entry.
+/// Goal: however many short terms there are, a healthy client's renewal needs no entry.
 #[test]
-fn renewal_after_one_short_term_needs_no_entry() {
+fn renewal_after_short_terms_needs_no_entry() {
     let mut cluster = adapted();
     cluster.grant(10);
-    for term_ms in [1_000, 3_500] {
-        let (leader, next) = (cluster.group.leader(), cluster.group.followers()[0]);
-        cluster
-            .call(leader, LocalRequest::MoveLeader(next))
-            .0
-            .unwrap();
-        cluster.run(term_ms);
+    for _ in 0..12 {
+        for term_ms in [300, 1_500, 1_500] {
+            let (leader, next) = (cluster.group.leader(), cluster.group.followers()[0]);
+            cluster
+                .call(leader, LocalRequest::MoveLeader(next))
+                .0
+                .unwrap();
+            cluster.run(term_ms);
+        }
+        cluster.lose(|_, _, message| has_entries(message));
+        assert_renewed(cluster.call(MemberId(1), renewal()).0);
+        cluster.heal();
+        cluster.run(1_000);
     }
-    cluster.lose(|_, _, message| has_entries(message));
-    assert_renewed(cluster.call(MemberId(1), renewal()).0);
 }

@@ -63,7 +63,7 @@ func TestPausedLeader(t *testing.T) {
 // Goal: with an election every 2 s, an unrenewed lease expires, but not before its TTL. A renewed lease does not expire.
 func TestLeasesDuringElections(t *testing.T) {
 	t.Parallel()
-	const ttlSeconds, elections, termLength = 6, 10, 2*time.Second - electionTimeout
+	const ttlSeconds, elections, termLength = 6, 16, 2*time.Second - electionTimeout
 	c := start(t, member.Options{Flags: shortTimeouts})
 	client := connect(t, clientv3.Config{}, c.members...)
 	grant := func(key string) clientv3.LeaseID {
