@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use kontiki_node::config::{Config, Invocation};
+use kontiki_node::datadir::media::skip_probes;
 use kontiki_node::server;
 
 use crate::member;
@@ -22,6 +23,7 @@ pub(crate) struct Recover {
 
 /// Prints the contents of a data directory, and exits with `on_loss` if data is lost.
 pub(crate) fn inspect(config: &Config, on_loss: ExitCode) -> ExitCode {
+    skip_probes();
     match progress::show_io("checking", || server::inspect(config)) {
         Ok(found) if found.is_damaged => {
             print(&found.text);
@@ -54,6 +56,7 @@ impl Recover {
     pub(crate) fn run(&self, config: &Config) -> ExitCode {
         match &self.salvage {
             Some(target) => report(progress::show_io("salvaging", || {
+                skip_probes();
                 server::salvage(config, Path::new(target))
             })),
             None => report(progress::show_io("truncating", || {

@@ -14,6 +14,7 @@ use kontiki_engine::base::ShardId;
 use rustix::fs::{FlockOperation, flock, syncfs};
 
 use super::imported::{self, EtcdData};
+use super::media::{self, is_media_error};
 use super::private;
 use crate::io::clock::pause;
 
@@ -63,8 +64,6 @@ impl DirectoryError {
     }
 }
 
-/// Pause before the second attempt of a read.
-const READ_RETRY: Duration = Duration::from_secs(1);
 /// Pause between two attempts to lock a directory.
 const LOCK_RETRY: Duration = Duration::from_millis(20);
 /// Attempts to lock a directory, for two seconds in all.
@@ -261,15 +260,10 @@ pub fn replace_file(path: &Path, bytes: &[u8]) -> Result<(), DirectoryError> {
     write().map_err(|source| explain_in(directory, &temporary, "replace the file", source))
 }
 
-/// Reads a small file. Returns `None` only if the file is known to be absent. After a media error the content is empty,
+/// Reads a small file. Returns `None` only if the file is known to be absent. If the disk has lost it, the content is empty,
 /// which the caller treats like other damage.
 pub fn read_file(path: &Path) -> Result<Option<Vec<u8>>, DirectoryError> {
-    let read = || {
-        std::fs::read(path).or_else(|_| {
-            pause_after_read_error();
-            std::fs::read(path)
-        })
-    };
+    let read = || media::read(path, || std::fs::read(path));
     match exists(path)?.then(read).transpose() {
         Err(error) if is_media_error(&error) => {
             tracing::warn!(
@@ -346,20 +340,6 @@ pub(super) fn is_out_of_space(error: &io::Error) -> bool {
         error.kind(),
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
     )
-}
-
-/// Returns whether the device or the file system has lost the data. Other errors, such as a lack of permission, file
-/// descriptors or memory, say nothing about the data and must never count as damage.
-pub(super) fn is_media_error(error: &io::Error) -> bool {
-    matches!(
-        error.raw_os_error(),
-        Some(libc::EIO | libc::EBADMSG | libc::EUCLEAN | libc::ENODATA)
-    )
-}
-
-/// Waits before a failed read is repeated, so that a brief outage of shared storage does not count as damage.
-pub(super) fn pause_after_read_error() {
-    pause(READ_RETRY);
 }
 
 /// Returns the error of a call on a file. It does not blame the directory for a missing permission.
@@ -453,30 +433,6 @@ mod tests {
         assert!(!may_exist(&mark));
         std::os::unix::fs::symlink(&mark, &mark).expect("a loop");
         assert!(exists(&mark).is_err() && may_exist(&mark));
-    }
-
-    /// Goal: only errors about the data itself are media errors.
-    #[test]
-    fn media_errors() {
-        let check = |code| is_media_error(&io::Error::from_raw_os_error(code));
-        assert_eq!(
-            [libc::EIO, libc::EBADMSG, libc::EUCLEAN, libc::ENODATA].map(check),
-            [true; 4]
-        );
-        assert_eq!(
-            [libc::EACCES, libc::EMFILE, libc::ENOMEM, libc::ESTALE].map(check),
-            [false; 4]
-        );
-    }
-
-    /// Goal: a pending wake-up of the thread does not shorten the pause before a second read.
-    #[test]
-    fn pause_outlasts_a_wake_up() {
-        let clock = crate::io::clock::Clock::new();
-        let begun = clock.now();
-        std::thread::current().unpark();
-        pause_after_read_error();
-        assert!(clock.now().since(begun) >= READ_RETRY);
     }
 
     /// Goal: a replaced file has the new bytes and leaves nothing beside it.

@@ -14,9 +14,8 @@ use kontiki_engine::shard::held::{Fingerprint, Held};
 use serde::{Deserialize, Serialize};
 
 use super::checked;
-use super::directory::{
-    DirectoryError, explain, is_media_error, read_file, replace_file, sync_directory,
-};
+use super::directory::{DirectoryError, explain, read_file, replace_file, sync_directory};
+use super::media::is_media_error;
 use super::private;
 
 const FILE: &str = "held";

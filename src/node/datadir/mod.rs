@@ -31,6 +31,7 @@ pub mod known;
 pub mod log;
 mod log_file;
 pub mod marks;
+pub mod media;
 mod pace;
 pub mod partial;
 pub mod private;

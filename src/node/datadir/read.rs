@@ -17,7 +17,8 @@ use kontiki_engine::wal::SegmentSource;
 use memmap2::MmapMut;
 use rustix::fs::{Advice, fadvise};
 
-use super::directory::{DirectoryError, failed, is_media_error, pause_after_read_error};
+use super::directory::{DirectoryError, failed};
+use super::media::{self, is_media_error};
 use super::pace;
 use crate::io::background::spawn_background;
 use crate::io::mmap;
@@ -46,7 +47,7 @@ pub fn read_from_disk(path: &Path, buffer: &mut Vec<u8>) -> Result<(), Directory
 /// Uses direct reads. A file system without them is read through the page cache, after the file's pages were dropped.
 ///
 /// # Errors
-/// [`DirectoryError`]. A media error is none: `walk` learns of it. After any other failed read `walk` sees zeros, so
+/// [`DirectoryError`]. A lost page is not an error: `walk` learns of it. After any other failed read `walk` sees zeros, so
 /// the caller must discard all that it concluded.
 pub(crate) fn read_segment<T>(
     path: &Path,
@@ -56,6 +57,7 @@ pub(crate) fn read_segment<T>(
     let unreadable = |source| failed(path, "read the file", source);
     let mut window = Window {
         size_bytes: file.metadata().map_err(unreadable)?.len(),
+        path,
         file,
         buffer: read_buffer(READ_BYTES).map_err(unreadable)?,
         held: 0..0,
@@ -69,19 +71,20 @@ pub(crate) fn read_segment<T>(
 }
 
 /// Part of a file in memory. It grows to the size of the largest request.
-struct Window {
+struct Window<'a> {
+    path: &'a Path,
     file: File,
     size_bytes: u64,
     buffer: MmapMut,
     /// Offsets of the bytes at the start of `buffer`.
     held: Range<usize>,
-    /// Offsets of the pages with a media error. They are not read again, because each attempt may take seconds.
+    /// Offsets of the pages whose loss is confirmed. They are not read again, because each attempt may take seconds.
     unreadable: BTreeSet<u64>,
     /// First other error, and the zeros that all reads return from then on.
     failure: Option<(io::Error, Vec<u8>)>,
 }
 
-impl Window {
+impl Window<'_> {
     /// Makes the window include `wanted`.
     fn move_to(&mut self, wanted: Range<usize>) -> io::Result<()> {
         if self.held.start <= wanted.start && wanted.end <= self.held.end {
@@ -103,7 +106,14 @@ impl Window {
             let count = piece.len().min(stored - filled);
             let offset = (wanted.start + filled) as u64;
             pace::step(count, || {
-                read_or_zero(&self.file, piece, offset, count, &mut self.unreadable)
+                read_or_zero(
+                    self.path,
+                    &self.file,
+                    piece,
+                    offset,
+                    count,
+                    &mut self.unreadable,
+                )
             })?;
             filled += count;
         }
@@ -112,7 +122,7 @@ impl Window {
     }
 }
 
-impl SegmentSource for Window {
+impl SegmentSource for Window<'_> {
     fn size_bytes(&self) -> u64 {
         self.size_bytes
     }
@@ -138,9 +148,10 @@ impl SegmentSource for Window {
     }
 }
 
-/// Reads like [`read_at_least`]. After a media error it reads page by page. Pages that fail again become zeros, and are
+/// Reads like [`read_at_least`]. After a media error it reads page by page. Lost pages become zeros, and are
 /// added to `unreadable`.
 fn read_or_zero(
+    path: &Path,
     file: &File,
     piece: &mut [u8],
     offset: u64,
@@ -148,35 +159,52 @@ fn read_or_zero(
     unreadable: &mut BTreeSet<u64>,
 ) -> io::Result<()> {
     const PAGE: usize = PAGE_SIZE_BYTES as usize;
-    let is_read =
-        |piece: &mut [u8], offset, length| match read_at_least(file, piece, offset, length) {
-            Err(error) if is_media_error(&error) => Ok(false),
-            read => read.map(|()| true),
-        };
-    let mut known = unreadable.range(offset..offset + length as u64);
-    if known.next().is_none() && is_read(piece, offset, length)? {
-        return Ok(());
+    let range = offset..offset + length as u64;
+    if unreadable.range(range.clone()).next().is_none() {
+        match read_at_least(file, piece, offset, length) {
+            Err(error) if is_media_error(&error) => {}
+            read => return read,
+        }
     }
     if unreadable.is_empty() {
-        pause_after_read_error();
+        media::pause_after_read_error();
     }
-    for (start, page) in (0..length).step_by(PAGE).zip(piece.chunks_mut(PAGE)) {
-        let at = offset + start as u64;
-        if unreadable.contains(&at) || !is_read(page, at, PAGE.min(length - start))? {
-            unreadable.insert(at);
-            page.fill(0);
+    let pages = range.clone().step_by(PAGE);
+    let mut unread: Vec<u64> = pages.filter(|at| !unreadable.contains(at)).collect();
+    let read_pages = || {
+        let mut result = Ok(());
+        for at in std::mem::take(&mut unread) {
+            let start = (at - offset) as usize;
+            let page = &mut piece[start..][..PAGE];
+            match read_at_least(file, page, at, PAGE.min(length - start)) {
+                Err(error) if is_media_error(&error) => {
+                    unread.push(at);
+                    result = Err(error);
+                }
+                read => read?,
+            }
         }
+        result
+    };
+    match media::confirm(path, read_pages) {
+        Err(error) if is_media_error(&error) => unreadable.extend(unread),
+        read => read?,
+    }
+    for at in unreadable.range(range) {
+        piece[(at - offset) as usize..][..PAGE].fill(0);
     }
     Ok(())
 }
 
-/// Shows a file from the disk in pieces of 1 MiB, while another thread reads the next ones.
+/// Shows a file from the disk in pieces of 1 MiB, while another thread reads the next ones. A media error means
+/// that data is lost.
 pub(super) fn read_ahead<E: From<io::Error>>(
     path: &Path,
     mut show: impl FnMut(&[u8]) -> Result<(), E>,
 ) -> Result<(), E> {
-    let file = open_past_cache(path)?;
-    let size = file.metadata()?.len();
+    let file = media::read(path, || open_past_cache(path))?;
+    let size = media::read(path, || file.metadata())?.len();
+    let path = path.to_owned();
     let (empty, to_fill) = bounded(PIECES_AHEAD_MAX);
     for _ in 0..PIECES_AHEAD_MAX {
         empty
@@ -187,7 +215,9 @@ pub(super) fn read_ahead<E: From<io::Error>>(
     spawn_background("read-ahead", move || {
         for (offset, mut piece) in (0..size).step_by(READ_BYTES).zip(to_fill) {
             let length = (size - offset).min(MIB) as usize;
-            let read = read_at_least(&file, &mut piece[..READ_BYTES], offset, length);
+            let read = media::read(&path, || {
+                read_at_least(&file, &mut piece[..READ_BYTES], offset, length)
+            });
             if filled.send(read.map(|()| (piece, length))).is_err() {
                 break;
             }

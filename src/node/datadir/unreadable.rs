@@ -9,8 +9,8 @@ use std::fs;
 use std::io::{self, Write as _};
 use std::path::Path;
 
-use kontiki_engine::base::limits::MIB;
-use kontiki_engine::wal::SegmentSource;
+use kontiki_engine::base::limits::{MIB, PAGE_SIZE_BYTES};
+use kontiki_engine::wal::{SegmentSource, UnreadablePages};
 
 use super::bulk;
 use super::directory::{DirectoryError, explain, rename_durably};
@@ -27,6 +27,28 @@ pub(crate) fn describe(segment: &Path, pages: &BTreeSet<u64>) -> String {
         "{}: disk read error in {count} of its pages, first at offset {first}",
         segment.display()
     )
+}
+
+/// Reads the unreadable pages of a log again, right before a cut is recorded. A probe misses an outage of only a part
+/// of the disk, which may have ended while the rest of the log was read.
+///
+/// # Errors
+/// A page is readable now, or the disk fails. The caller must not cut the log.
+pub(crate) fn confirm(directory: &Path, pages: &UnreadablePages) -> Result<(), DirectoryError> {
+    for (segment, pages) in pages {
+        let path = directory.join(segment.file_name());
+        let are_lost = read_segment(&path, |file| {
+            pages.iter().all(|page| {
+                file.read(*page, PAGE_SIZE_BYTES as usize);
+                file.unreadable().contains(page)
+            })
+        })?;
+        if !are_lost {
+            let cause = "a disk read error was temporary; check the disk, and try again";
+            return Err(explain(&path, "recover the log", io::Error::other(cause)));
+        }
+    }
+    Ok(())
 }
 
 /// Replaces a segment, durably, with a copy that has zeros for the pages that recovery could not read.

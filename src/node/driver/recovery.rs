@@ -309,6 +309,8 @@ async fn cut(
     loss: Loss,
     corrupt: Vec<Unusable>,
 ) -> Result<(), RecoveryError> {
+    let (directory, pages) = (places.log.clone(), loss.found.unreadable.clone());
+    on_thread(move || unreadable::confirm(&directory, &pages)).await?;
     let what = format!(
         "{}: {}",
         places.log.display(),

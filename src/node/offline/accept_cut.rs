@@ -15,7 +15,7 @@ use crate::config::Config;
 use crate::datadir::cut::{cut_log, record_cut, set_checkpoints_aside};
 use crate::datadir::directory::DirectoryError;
 use crate::datadir::held::HeldFile;
-use crate::datadir::known;
+use crate::datadir::{known, unreadable};
 
 /// Error of the command.
 #[derive(Debug, thiserror::Error)]
@@ -57,6 +57,7 @@ impl Member {
 
     /// A crash in between leaves a member that waits to be rebuilt. The command can then run again.
     fn cut(&mut self, base: Position, loss: Loss) -> Result<String, AcceptCutError> {
+        unreadable::confirm(&self.log, &loss.found.found.unreadable)?;
         loss.found.note(base, &mut self.known, &mut self.held);
         known::store(&self.log, &self.known)?;
         HeldFile::beside(&self.checkpoints, self.identity.incarnation).store(&self.held)?;

@@ -19,6 +19,8 @@ const SIZE_BYTES: u64 = 2 << 30;
 const WRITE_BYTES_MAX: u32 = 128 << 10;
 /// Shorter than a member's pause before its second read.
 const OUTAGE: Duration = Duration::from_millis(900);
+/// Longer than that pause.
+const LONG_OUTAGE: Duration = Duration::from_secs(2);
 
 const GETATTR: u32 = 3;
 const OPEN: u32 = 14;
@@ -35,6 +37,39 @@ pub(super) enum Fault {
     Permanent,
     /// Ends [`OUTAGE`] after the first failed read, whose time the device notes here.
     Brief(Option<Instant>),
+    /// From the first read of the block on, all reads of the device fail. Writes still succeed.
+    AllReads { has_begun: bool },
+    /// From the first read of the block on, all reads and writes of the device fail for [`LONG_OUTAGE`].
+    Everything(Option<Instant>),
+    /// The block is readable, and a read of it ends all faults.
+    EndsOthers,
+}
+
+impl Fault {
+    /// Notes an access to the block, and returns whether it fails.
+    fn fails_block(&mut self) -> bool {
+        match self {
+            Fault::Remapped | Fault::Permanent => true,
+            Fault::Brief(first) => first.get_or_insert_with(Instant::now).elapsed() < OUTAGE,
+            Fault::AllReads { has_begun } => {
+                *has_begun = true;
+                true
+            }
+            Fault::Everything(first) => {
+                first.get_or_insert_with(Instant::now).elapsed() < LONG_OUTAGE
+            }
+            Fault::EndsOthers => false,
+        }
+    }
+
+    /// Returns whether an access to any other block fails.
+    fn fails_device(self, opcode: u32) -> bool {
+        match self {
+            Fault::AllReads { has_begun } => has_begun && opcode == READ,
+            Fault::Everything(Some(first)) => first.elapsed() < LONG_OUTAGE,
+            _ => false,
+        }
+    }
 }
 
 type Faults = Mutex<BTreeMap<u64, Fault>>;
@@ -73,10 +108,21 @@ impl BadDisk {
         };
         let faults = Arc::clone(&disk.faults);
         std::thread::spawn(move || serve(fuse, &image, &faults));
+        disk.mount_ext4();
+        disk
+    }
+
+    fn mount_ext4(&self) {
         run(Command::new("mount")
             .args(["-text4", "-oloop"])
-            .args([&disk.device, &disk.path]));
-        disk
+            .args([&self.device, &self.path]));
+    }
+
+    /// Ends all faults. Mounts the file system again, because ext4 may turn read-only in an outage.
+    pub(super) fn repair(&self) {
+        self.faults.lock().expect("no panic").clear();
+        run(Command::new("umount").arg(&self.path));
+        self.mount_ext4();
     }
 
     /// Makes a page of a file unreadable, and drops the file from the page cache.
@@ -101,12 +147,12 @@ impl BadDisk {
         rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed).expect("dropped");
     }
 
-    /// Returns the number of brief faults that have failed a read.
+    /// Returns the number of timed faults that have failed a read.
     pub(super) fn outage_count(&self) -> usize {
         let faults = self.faults.lock().expect("no panic");
         faults
             .values()
-            .filter(|fault| matches!(fault, Fault::Brief(Some(_))))
+            .filter(|fault| matches!(fault, Fault::Brief(Some(_)) | Fault::Everything(Some(_))))
             .count()
     }
 }
@@ -163,11 +209,17 @@ fn respond(opcode: u32, body: &[u8], image: &File, faults: &Faults) -> Result<Ve
             if opcode == WRITE {
                 faults.retain(|block, fault| *fault == Fault::Permanent || !blocks.contains(block));
             }
-            let fails = |(_, fault): (_, &mut Fault)| match fault {
-                Fault::Brief(first) => first.get_or_insert_with(Instant::now).elapsed() < OUTAGE,
-                Fault::Remapped | Fault::Permanent => true,
-            };
-            if faults.range_mut(blocks).any(fails) {
+            if faults
+                .range(blocks.clone())
+                .any(|(_, fault)| *fault == Fault::EndsOthers)
+            {
+                faults.clear();
+            }
+            if faults
+                .range_mut(blocks)
+                .any(|(_, fault)| fault.fails_block())
+                || faults.values().any(|fault| fault.fails_device(opcode))
+            {
                 return Err(libc::EIO);
             }
             let done = if opcode == WRITE {

@@ -1,5 +1,6 @@
 //! Members on a disk that returns read errors.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::os::unix::fs::{MetadataExt as _, chown};
 use std::path::PathBuf;
@@ -10,6 +11,7 @@ use kontiki::runtime::disk::checkpoint::{checkpoints_in, damaged_checkpoint};
 use kontiki::runtime::{executor, scrub};
 use kontiki::wal::{self, CommitSequence, Geometry, SealedSegment, SegmentHeader, SegmentSummary};
 use kontiki_harness::client::block_on;
+use kontiki_harness::server::Server;
 
 use crate::cluster::bad_disk::{BadDisk, Fault, PAGE};
 use crate::cluster::group::{Group, TIME_MAX, get, program, put, wait_for_text};
@@ -17,8 +19,10 @@ use crate::cluster::group::{Group, TIME_MAX, get, program, put, wait_for_text};
 const SEGMENT: &str = "shard-0/wal/0000000000000001.wal";
 const SPARE: &str = "shard-0/wal/0000000000000002.wal";
 const KEYS: usize = 30;
+const ALL_READS: Fault = Fault::AllReads { has_begun: false };
+const PROBE_FAILED: &str = "A disk write probe also failed";
 
-/// Members with [`KEYS`] keys. The first one is on the bad disk.
+/// Members with [`KEYS`] keys. At least the first one is on the bad disk.
 struct Bed {
     group: Group,
     disk: BadDisk,
@@ -26,9 +30,15 @@ struct Bed {
 
 impl Bed {
     fn start(count: usize) -> Bed {
+        Bed::start_with(count, 1)
+    }
+
+    fn start_with(count: usize, on_bad_disk: usize) -> Bed {
         let disk = BadDisk::mount();
         let mut group = Group::prepare("read-errors", count, &["--wal-write=mapped"]);
-        group.options[0].data_dir = disk.path.join("data");
+        for member in &mut group.options[..on_bad_disk] {
+            member.data_dir = disk.path.join(&member.name);
+        }
         group.start_missing();
         let bed = Bed { group, disk };
         block_on(bed.group.wait(|_| bed.file(SPARE).exists().then_some(())));
@@ -86,6 +96,26 @@ impl Bed {
         found[0].0
     }
 
+    /// Returns the name, the inode and the time of the last write of each file on the bad disk.
+    fn listing(&self) -> BTreeSet<String> {
+        let mut find = Command::new("find");
+        find.arg(&self.disk.path)
+            .args(["-type", "f", "-printf", "%P %i %T@\n"]);
+        let output = find.output().expect("it runs");
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&output.stdout)
+            .lines()
+            .map(str::to_owned)
+            .collect()
+    }
+
+    /// Checks that a start of the first member fails.
+    #[track_caller]
+    fn exits(&self, expected: &str) {
+        let (status, log) = self.group.options[0].run_to_end(TIME_MAX).expect("an end");
+        assert!(status.code() == Some(1) && log.contains(expected), "{log}");
+    }
+
     /// Runs a command on the data of the first member.
     #[track_caller]
     fn offline(&self, words: &[&str], code: i32, expected: &str) {
@@ -97,7 +127,9 @@ impl Bed {
             .expect("it runs");
         assert_eq!(output.status.code(), Some(code), "{output:?}");
         assert!(
-            String::from_utf8_lossy(&output.stdout).contains(expected),
+            [&output.stdout, &output.stderr]
+                .iter()
+                .any(|said| String::from_utf8_lossy(said).contains(expected)),
             "{output:?}"
         );
     }
@@ -146,7 +178,88 @@ fn brief_outage() {
     assert!(!log.contains("Check the disk"), "{log}");
 }
 
-/// Goal: without room for a copy of a segment with a bad page, a member does not start. With room, it has all keys.
+/// Goal: each member of three meets an outage of reads and writes while it reads its log. On a healthy disk, the cluster
+/// then has all keys.
+#[test]
+#[ignore = "needs root; tools/test root runs it"]
+fn outage_at_every_member() {
+    let mut bed = Bed::start_with(3, 3);
+    for member in 0..3 {
+        bed.group.kill(member);
+    }
+    for member in &bed.group.options {
+        bed.disk
+            .break_page(&member.data_dir.join(SEGMENT), 1, Fault::Everything(None));
+        // On a slow machine, the outage ends before the member gives up.
+        drop(Server::start(member));
+        assert_eq!(bed.disk.outage_count(), 1);
+        bed.disk.repair();
+        let cuts = std::fs::read_to_string(member.data_dir.join("shard-0/wal/cuts"));
+        assert!(cuts.is_err(), "{cuts:?}");
+    }
+    assert_eq!(bed.keys(0, KEYS), KEYS);
+}
+
+/// Goal: an outage of any length changes no file, at whichever file it begins, and although writes succeed.
+#[test]
+#[ignore = "needs root; tools/test root runs it"]
+fn endless_outage_changes_nothing() {
+    let mut bed = Bed::start(3);
+    bed.group.ctl(0, "endpoint hashkv").expect("a checkpoint");
+    bed.group.kill(0);
+    let checkpoints = bed.file("shard-0/checkpoints");
+    let found = checkpoints_in(&checkpoints).expect("listed");
+    let checkpoint = found[0].2.to_str().expect("text");
+    let before = bed.listing();
+    let check = |name: &str, run: &dyn Fn()| {
+        bed.break_page(name, 0, ALL_READS);
+        run();
+        bed.disk.repair();
+        assert_eq!(bed.listing(), before, "{name}");
+    };
+    for name in [
+        SEGMENT,
+        SPARE,
+        checkpoint,
+        "identity",
+        "shard-0/held",
+        "shard-0/wal/members",
+        "shard-0/wal/owner",
+    ] {
+        check(name, &|| bed.exits(PROBE_FAILED));
+    }
+    let target = bed.group.home().join("salvaged");
+    let salvage = ["recover", "--salvage", target.to_str().expect("text")];
+    for words in [&["verify"][..], &["recover", "--accept-cut"], &salvage] {
+        check(SEGMENT, &|| bed.offline(words, 1, PROBE_FAILED));
+    }
+    check(checkpoint, &|| {
+        assert_eq!(damaged_checkpoint(&checkpoints), None)
+    });
+    assert_eq!(bed.keys(0, KEYS), KEYS);
+}
+
+/// Goal: a page fails while the rest of the disk works, and is readable again before the cut. Neither a start nor an
+/// operator cuts the log.
+#[test]
+#[ignore = "needs root; tools/test root runs it"]
+fn pages_are_read_again_before_a_cut() {
+    let mut bed = Bed::start(3);
+    bed.group.kill(0);
+    let before = bed.listing();
+    let check = |run: &dyn Fn(&str)| {
+        bed.break_page(SEGMENT, 3, Fault::Permanent);
+        bed.break_page(SPARE, 0, Fault::EndsOthers);
+        run("a disk read error was temporary");
+        assert_eq!(bed.listing(), before);
+    };
+    check(&|error| bed.offline(&["recover", "--accept-cut"], 1, error));
+    check(&|error| bed.exits(error));
+    assert_eq!(bed.keys(0, KEYS), KEYS);
+}
+
+/// Goal: without room for a probe, or for a copy of a segment with a bad page, a member does not start. With room, it
+/// has all keys.
 #[test]
 #[ignore = "needs root; tools/test root runs it"]
 fn no_room_for_the_copy() {
@@ -156,13 +269,18 @@ fn no_room_for_the_copy() {
     let filler = std::fs::File::create(bed.disk.path.join("filler")).expect("made");
     let filled = rustix::fs::fallocate(&filler, rustix::fs::FallocateFlags::empty(), 0, 4 << 30);
     assert_eq!(filled, Err(rustix::io::Errno::NOSPC));
-    let (status, log) = bed.group.options[0].run_to_end(TIME_MAX).expect("an end");
-    let cause = "cannot replace the file after a disk read error: No space left";
-    assert!(status.code() == Some(1) && log.contains(cause), "{log}");
-    filler
-        .set_len(0)
-        .and_then(|()| filler.sync_all())
-        .expect("freed");
+    let shrink = |size| {
+        filler
+            .set_len(size)
+            .and_then(|()| filler.sync_all())
+            .expect("freed")
+    };
+    bed.exits(&format!("{PROBE_FAILED}: No space left"));
+    // A command that discards nothing needs no probe.
+    bed.offline(&["verify"], 0, "");
+    shrink(filler.metadata().expect("a file").len() - (8 << 20));
+    bed.exits("cannot replace the file after a disk read error: No space left");
+    shrink(0);
     assert_eq!(bed.keys(0, KEYS), KEYS);
 }
 
@@ -187,8 +305,7 @@ fn a_write_may_be_hidden() {
     bed.group.kill(0);
     bed.break_page(SEGMENT, bed.next_page(), Fault::Permanent);
     let hidden = "may hold an acknowledged write";
-    let (status, log) = bed.group.options[0].run_to_end(TIME_MAX).expect("an end");
-    assert!(status.code() == Some(1) && log.contains(hidden), "{log}");
+    bed.exits(hidden);
     bed.offline(&["verify"], 1, hidden);
     // As under sudo: the new files are private, and must belong to the member's user.
     let (log, user) = (bed.file("shard-0/wal"), 54_321);
@@ -248,7 +365,7 @@ fn reads_for_a_follower() {
     bed.break_page(SEGMENT, 600, Fault::Remapped);
     // Only the first member has the entries now.
     bed.group.kill(1);
-    let follower = kontiki_harness::server::Server::start(&bed.group.options[2]);
+    let follower = Server::start(&bed.group.options[2]);
     bed.group.servers[2] = Some(follower.expect("a start"));
     wait_for_text(&bed.group.options[2].log, "checkpoint durable");
     assert_eq!(bed.keys(2, KEYS + 20), KEYS + 20);

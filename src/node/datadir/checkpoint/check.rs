@@ -14,7 +14,7 @@ use rustix::fs::{Advice, fadvise};
 use super::load::checkpoints_in;
 use super::shared::open_shared;
 use crate::datadir::bulk;
-use crate::datadir::directory::is_media_error;
+use crate::datadir::media::{self, is_media_error};
 
 const BLOCKS_PER_READ: usize = 16;
 
@@ -53,8 +53,13 @@ fn has_all_blocks(file: &File) -> io::Result<bool> {
 pub fn damaged_checkpoint(directory: &Path) -> Option<Index> {
     let (index, _, path) = checkpoints_in(directory).ok()?.into_iter().next()?;
     // Shared, because the file of an old checkpoint becomes the room for the next one.
-    let file = open_shared(directory, index).transpose()?;
-    let cause = match file.and_then(|file| is_sound(&file)) {
+    let check = || {
+        open_shared(directory, index)?
+            .as_ref()
+            .map(is_sound)
+            .transpose()
+    };
+    let cause = match media::read(&path, check).transpose()? {
         Ok(true) => return None,
         Ok(false) => "invalid or missing block".to_owned(),
         Err(error) if is_media_error(&error) => error.to_string(),

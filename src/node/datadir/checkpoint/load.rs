@@ -9,7 +9,8 @@ use kontiki_engine::checkpoint::{CheckpointError, CheckpointId, Reader, Restored
 use kontiki_engine::shard::held::Held;
 use kontiki_engine::shard::restart::Checkpoints;
 
-use crate::datadir::directory::{DirectoryError, failed, files_in, is_media_error};
+use crate::datadir::directory::{DirectoryError, failed, files_in};
+use crate::datadir::media::is_media_error;
 use crate::datadir::read::read_ahead;
 
 /// Returns the checkpoints of a directory, the newest first. Of two at one index, the received one comes first, because
@@ -94,7 +95,7 @@ impl Loaded {
 /// Loads the newest intact checkpoint that agrees with the record `held`. Blocks while it reads the files.
 ///
 /// # Errors
-/// The directory cannot be listed, or a read fails for another reason than a media error.
+/// The directory cannot be listed, or a read fails for another reason than lost data.
 pub fn load_newest(
     directory: &Path,
     cluster: ClusterId,
