@@ -29,7 +29,7 @@ use super::manifest::{self, Manifest};
 use super::origin::{Origin, Stored};
 use crate::config::{Founding, texts};
 use crate::datadir::checkpoint::{PacedFile, load_newest, store_received};
-use crate::datadir::directory::{DataDirectory, DirectoryError, check_readable, permission};
+use crate::datadir::directory::{DataDirectory, DirectoryError, explain, permission};
 use crate::datadir::identity::Identity;
 
 /// Directory inside a new data directory, from which the point of an archive is restored.
@@ -292,11 +292,14 @@ fn read_back(
 }
 
 pub(super) fn refuse_content(path: &Path) -> Result<(), RestoreError> {
-    check_readable(path)?;
-    // Other errors are reported when the directory is opened.
-    let is_empty = path
-        .read_dir()
-        .map_or(true, |mut entries| entries.next().is_none());
+    let is_empty = match path.join(".").read_dir() {
+        Ok(mut entries) => entries.next().is_none(),
+        Err(error) => match error.kind() {
+            // A file in its place is reported when the directory is opened.
+            io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => true,
+            _ => return Err(explain(path, "list the directory", error).into()),
+        },
+    };
     if is_empty {
         return Ok(());
     }
@@ -346,4 +349,19 @@ fn check_digest(
         return Err(RestoreError::NotListed { path });
     }
     Ok(content_bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: a directory that cannot be listed does not pass for an empty one.
+    #[test]
+    fn unreadable_is_not_empty() {
+        let root = tempfile::tempdir().expect("a directory");
+        let path = root.path().join("data");
+        refuse_content(&path).expect("absent");
+        std::os::unix::fs::symlink(&path, &path).expect("a loop");
+        assert!(refuse_content(&path).is_err());
+    }
 }
