@@ -18,6 +18,7 @@ mod lost_state;
 mod members;
 mod migrate;
 mod peak_memory;
+mod progress;
 mod read_errors;
 mod read_mode;
 mod readers;

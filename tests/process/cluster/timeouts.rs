@@ -7,6 +7,13 @@ use kontiki_harness::client::block_on;
 use crate::cluster::group::{Group, program};
 
 impl Group {
+    /// Sets timeouts that neither a paused member nor a busy machine reaches.
+    pub(crate) fn set_long_timeouts(&self) {
+        let words = "timeouts set --heartbeat-interval 5000 --election-timeout 50000";
+        // A new cluster raises its feature level first.
+        block_on(self.wait(|_| self.command(words).ok()));
+    }
+
     /// Runs a command for all members. Returns its output, or its errors.
     fn command(&self, line: &str) -> Result<String, String> {
         let endpoints: Vec<String> = self

@@ -489,6 +489,11 @@ impl Watches {
         let mut hub = self.hub.borrow_mut();
         let hub = &mut *hub;
         let question = answer.ticket.request;
+        // Only the reads for progress carry the number of a stream.
+        if let Some(stream) = hub.streams.get_mut(&question) {
+            stream.progress.count_response();
+            return hub.advance_progress(edge, question);
+        }
         let changes = match answer.result {
             Ok(Response::Changes(changes)) => changes,
             Err(Refusal::Auth(error)) => {

@@ -81,7 +81,7 @@ impl Watches {
             next_id: stream.next_id,
             needs_leader: stream.needs_leader,
             client: (stream.caller, stream.source),
-            progress: stream.progress,
+            progress: stream.progress.moved(),
             pins: stream.pins,
         }
     }
@@ -118,7 +118,7 @@ impl Watches {
         opened.unread.unpack(moving.responses);
         opened.next_id = moving.next_id;
         opened.progress = moving.progress;
-        hub.report_owed_progress(edge, stream);
+        hub.advance_progress(edge, stream);
         stream
     }
 }

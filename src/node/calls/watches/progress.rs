@@ -1,11 +1,15 @@
 //! Progress of watches: responses to requests for it, and periodic notifications.
 //!
+//! A follower may acknowledge a write before its leader knows of the commit. So a request first passes through the
+//! stream's shards, where it waits like a new watch (`shard/requests/lag.rs`).
+//!
 //! A request costs the logarithm of the stream's watches, unless these lie in several shards.
 
 use std::collections::BTreeSet;
 
 use kontiki_engine::base::ShardId;
-use kontiki_engine::shard::event::Header;
+use kontiki_engine::keyspace::request::KeyRange;
+use kontiki_engine::shard::event::{Caller, ChangesRequest, ClientRequest, Header};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::watch;
 
@@ -19,9 +23,15 @@ type Report = (ShardId, i64, Header);
 /// Requests for progress of one stream.
 #[derive(Default)]
 pub(super) struct Progress {
+    /// Requests that have not been passed to the shards. A stream has at most one read in flight at each shard.
+    queued: u8,
+    /// Requests that wait for the reads in flight.
+    in_flight: u8,
+    /// Shards that have not responded to these reads.
+    awaited_shards: u32,
     /// Requests that wait for a batch, or until the watches have caught up.
     owed: u8,
-    /// End of each shard's newest batch for this core, when the first of them arrived. The response covers that batch.
+    /// End of each shard's newest batch for this core, when the first of them was owed. The response covers that batch.
     due: Box<[i64]>,
 }
 
@@ -33,7 +43,43 @@ pub(super) struct LiveWatches {
     at_start: BTreeSet<(ShardId, i64, u32)>,
 }
 
+impl Progress {
+    /// Returns the requests for another core, which does not get the responses to the reads in flight.
+    pub(super) fn moved(self) -> Progress {
+        Progress {
+            queued: self.queued.saturating_add(self.in_flight),
+            in_flight: 0,
+            awaited_shards: 0,
+            ..self
+        }
+    }
+
+    /// Counts the response of a shard. An error ends the wait too, because an older revision is still valid progress.
+    pub(super) fn count_response(&mut self) {
+        self.awaited_shards = self.awaited_shards.saturating_sub(1);
+    }
+
+    /// Marks the requests in flight as ready, once all shards have responded. A shard offers its changes before it responds.
+    fn release(&mut self, edge: &Edge) {
+        if self.in_flight == 0 || self.awaited_shards > 0 {
+            return;
+        }
+        if self.owed == 0 {
+            let end = |shard| edge.config.demand.mailed_end(edge.router.core(), shard);
+            self.due = edge.config.prefixes.shards().map(end).collect();
+        }
+        self.owed = self
+            .owed
+            .saturating_add(std::mem::take(&mut self.in_flight));
+    }
+}
+
 impl LiveWatches {
+    fn oldest(&self, shard: ShardId) -> Option<u32> {
+        let of_shard = (shard, i64::MIN, 0)..=(shard, i64::MAX, u32::MAX);
+        self.all.range(of_shard).next().map(|(.., watch)| *watch)
+    }
+
     pub(super) fn insert(&mut self, number: u32, watch: &Watch) {
         let key = (watch.shard, watch.cursor.next(), number);
         self.all.insert(key);
@@ -49,6 +95,36 @@ impl LiveWatches {
 }
 
 impl Stream {
+    /// Sends a read for the queued requests to each shard that the stream may watch, unless reads are in flight.
+    fn submit_progress(&mut self, edge: &Edge, number: u32) {
+        if self.progress.queued == 0 || self.progress.in_flight > 0 {
+            return;
+        }
+        self.progress.in_flight = std::mem::take(&mut self.progress.queued);
+        let are_live = self.live.all.len() >= self.watches.len();
+        let may_watch = |shard: &ShardId| !are_live || self.live.oldest(*shard).is_some();
+        let session = &edge.watches.session;
+        for shard in edge.config.prefixes.shards().filter(may_watch) {
+            let newest = ChangesRequest {
+                from: i64::MAX,
+                from_sub: 0,
+                bytes_max: 0,
+                range: KeyRange::default(),
+                with_previous: false,
+                pin: None,
+            };
+            let request = ClientRequest {
+                booked_bytes: None,
+                interest: None,
+                ticket: session.ticket(number),
+                deadline: edge.clock.now() + edge.config.request_timeout,
+                caller: Caller::Member,
+                request: newest.into(),
+            };
+            self.progress.awaited_shards += u32::from(session.submit(shard, request).is_ok());
+        }
+    }
+
     /// Returns whether the stream has room, and all its watches are live.
     fn has_caught_up(&self, edge: &Edge) -> bool {
         self.live.all.len() >= self.watches.len() && !self.is_full(edge)
@@ -76,21 +152,23 @@ impl Hub {
     /// Handles a request for progress. As in etcd, it gets no response without a watch, or if a watch begins in the future.
     /// It waits for watches that catch up: they do so in cases in which etcd's stay live, and their clients expect a response.
     pub(super) fn request_progress(&mut self, edge: &Edge, number: u32) {
-        let Some(Stream {
-            progress, watches, ..
-        }) = self.streams.get_mut(&number)
-        else {
-            return;
-        };
-        if watches.is_empty() {
-            return;
+        if let Some(stream) = self.streams.get_mut(&number)
+            && !stream.watches.is_empty()
+        {
+            stream.progress.queued = stream.progress.queued.saturating_add(1);
+            self.advance_progress(edge, number);
         }
-        if progress.owed == 0 {
-            let end = |shard| edge.config.demand.mailed_end(edge.router.core(), shard);
-            progress.due = edge.config.prefixes.shards().map(end).collect();
+    }
+
+    /// Moves the requests for progress of a stream on: to its shards, and from there to their responses.
+    pub(super) fn advance_progress(&mut self, edge: &Edge, number: u32) {
+        if let Some(stream) = self.streams.get_mut(&number) {
+            stream.progress.release(edge);
+            stream.submit_progress(edge, number);
+            // The queues of all shards may have been full.
+            stream.progress.release(edge);
+            self.report_owed_progress(edge, number);
         }
-        progress.owed = progress.owed.saturating_add(1);
-        self.report_owed_progress(edge, number);
     }
 
     /// Responds to the requests for progress that have waited for a batch.
@@ -111,11 +189,9 @@ impl Hub {
         let Stream { progress, live, .. } = self.streams.get(&number).expect("it is ready");
         let lacks_batch = |shard: ShardId| {
             let oldest = live
-                .all
-                .range((shard, i64::MIN, 0)..=(shard, i64::MAX, u32::MAX))
-                .next();
-            let header =
-                oldest.and_then(|(.., watch)| self.watches.get(watch)?.progress(&self.sources));
+                .oldest(shard)
+                .and_then(|watch| self.watches.get(&watch));
+            let header = oldest.and_then(|watch| watch.progress(&self.sources));
             header.is_some_and(|header| header.revision + 1 < progress.due[shard.place()])
         };
         if edge.config.prefixes.shards().any(lacks_batch) {
@@ -135,7 +211,7 @@ impl Hub {
             self.owed.insert(number);
             return;
         }
-        let owed = std::mem::take(progress).owed;
+        let owed = std::mem::take(&mut progress.owed);
         // A report for each watch is sent once, however many requests have waited.
         let count = if reports.len() == 1 { owed } else { 1 };
         for (_, watch_id, header) in reports.repeat(count.into()) {
