@@ -24,6 +24,7 @@ mod read_mode;
 mod readers;
 mod released;
 mod restores;
+mod shutdown;
 mod spread;
 mod timeouts;
 mod tls;

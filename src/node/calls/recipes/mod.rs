@@ -82,6 +82,7 @@ impl Recipes {
         recipes.count.set(recipes.count.get() + 1);
         let link = Rc::new(Link {
             place,
+            may_wait: recipe.may_wait(),
             output: RefCell::default(),
             reason: RefCell::new(None),
             waker: RefCell::new(None),
@@ -121,6 +122,8 @@ pub async fn serve_recipes(edge: Rc<Edge>) {
 /// Link between a call and its recipe.
 struct Link {
     place: CallPlace,
+    /// See [`Recipe::may_wait`].
+    may_wait: bool,
     output: RefCell<LinkOutput>,
     /// Reason to end early.
     reason: RefCell<Option<Status>>,
@@ -158,6 +161,13 @@ impl Handle {
 
     pub(super) fn has_ended(&self) -> bool {
         self.0.output.borrow().end.is_some()
+    }
+
+    /// Ends a recipe that may wait for other clients, because it would delay a shutdown. Any other recipe finishes.
+    pub(super) fn stop_waiting(&self) {
+        if self.0.may_wait {
+            self.end(status::STOPPED);
+        }
     }
 
     /// Has the recipe end soon. It may have to clean up before.

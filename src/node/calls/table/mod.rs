@@ -229,7 +229,7 @@ impl<S: Sink> Calls<S> {
         }
         for (_, call) in &self.calls {
             if let State::Recipe(call) = &call.state {
-                call.recipe.end(status::STOPPED);
+                call.recipe.stop_waiting();
             }
         }
     }
@@ -426,9 +426,12 @@ impl<S: Sink> Calls<S> {
             Ok(method::Call::Pages(range)) => Question::Pages(range),
             Ok(method::Call::Backup(backup)) => Question::Backup(backup),
             Ok(method::Call::Respond(frame)) => return self.respond(slot, frame),
-            Ok(
-                method::Call::KeepAlive(_) | method::Call::WatchStream(_) | method::Call::Recipe(_),
-            ) if self.edge.is_stopping() => {
+            Ok(method::Call::KeepAlive(_) | method::Call::WatchStream(_))
+                if self.edge.is_stopping() =>
+            {
+                return self.end(slot, &status::STOPPED);
+            }
+            Ok(method::Call::Recipe(recipe)) if recipe.may_wait() && self.edge.is_stopping() => {
                 return self.end(slot, &status::STOPPED);
             }
             Ok(method::Call::Recipe(recipe)) => Question::Recipe(recipe),
