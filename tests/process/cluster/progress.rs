@@ -1,8 +1,5 @@
 //! Requests for the progress of watches, at a leader that lags behind a follower.
 
-use std::io::{Read as _, Write as _};
-use std::net::{Shutdown, TcpStream};
-use std::thread;
 use std::time::Duration;
 
 use kontiki_harness::client::block_on;
@@ -11,6 +8,9 @@ use kontiki_harness::messages::{
     watch_request::RequestUnion,
 };
 use kontiki_harness::server::free_listener;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::{TcpListener, TcpStream};
 
 use crate::cluster::group::{Group, TIME_MAX, put};
 
@@ -61,27 +61,27 @@ fn includes_acknowledged_writes() {
 fn slow_proxy(port: u16) -> u16 {
     let listener = free_listener().expect("a port");
     let own = listener.local_addr().expect("an address").port();
-    thread::spawn(move || {
-        for near in listener.incoming().map_while(Result::ok) {
-            if let Ok(far) = TcpStream::connect(("127.0.0.1", port)) {
-                for ends in [[&near, &far], [&far, &near]] {
-                    let ends = ends.map(|end| end.try_clone().expect("a descriptor"));
-                    thread::spawn(move || copy_slowly(ends));
-                }
+    listener.set_nonblocking(true).expect("set");
+    let serve = async move {
+        let listener = TcpListener::from_std(listener).expect("a reactor");
+        while let Ok((near, _)) = listener.accept().await {
+            if let Ok(far) = TcpStream::connect(("127.0.0.1", port)).await {
+                let (near, far) = (near.into_split(), far.into_split());
+                tokio::task::spawn_local(copy_slowly(near.0, far.1));
+                tokio::task::spawn_local(copy_slowly(far.0, near.1));
             }
         }
-    });
+    };
+    std::thread::spawn(move || block_on(serve));
     own
 }
 
-fn copy_slowly([mut from, mut to]: [TcpStream; 2]) {
-    let _ = to.set_nodelay(true);
+async fn copy_slowly(mut from: OwnedReadHalf, mut to: OwnedWriteHalf) -> std::io::Result<()> {
+    to.as_ref().set_nodelay(true)?;
     let mut bytes = vec![0; 1 << 16];
-    while let Ok(length @ 1..) = from.read(&mut bytes) {
-        thread::sleep(LATENCY);
-        if to.write_all(&bytes[..length]).is_err() {
-            break;
-        }
+    while let length @ 1.. = from.read(&mut bytes).await? {
+        tokio::time::sleep(LATENCY).await;
+        to.write_all(&bytes[..length]).await?;
     }
-    let _ = to.shutdown(Shutdown::Both);
+    Ok(())
 }
