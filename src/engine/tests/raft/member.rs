@@ -162,6 +162,7 @@ pub(crate) enum Doing {
 pub(crate) struct Options {
     pub(crate) windows: Windows,
     pub(crate) pre_vote: bool,
+    pub(crate) election_timeout: Duration,
 }
 
 impl Default for Options {
@@ -169,6 +170,7 @@ impl Default for Options {
         Options {
             windows: Windows::default(),
             pre_vote: true,
+            election_timeout: ELECTION_TIMEOUT,
         }
     }
 }
@@ -197,7 +199,7 @@ impl Member {
             memberships: disk.log.memberships(),
             rebuild: disk.rebuild,
             vote_floor: disk.vote_floor,
-            election_timeout: ELECTION_TIMEOUT,
+            election_timeout: options.election_timeout,
             heartbeat_interval: HEARTBEAT_INTERVAL,
             windows: options.windows,
             pre_vote: options.pre_vote,

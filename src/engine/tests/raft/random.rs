@@ -50,6 +50,7 @@ impl World {
                 inflight_frames_max: 1 + prng.below(8) as usize,
             },
             pre_vote: prng.below(4) != 0,
+            ..Options::default()
         };
         let ids: Vec<_> = (1..=voters).map(MemberId).collect();
         let mut bootstrap = Membership::of_voters(ids.iter().copied());
