@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -41,9 +42,14 @@ func NewDisk(t testing.TB, directory string) *Disk {
 
 // Stall blocks all writes to the device for a duration, and returns afterwards. Calls must not overlap.
 func (d *Disk) Stall(duration time.Duration) {
-	d.control(freezeRequest)
+	defer d.Hang()()
 	time.Sleep(duration)
-	d.control(thawRequest)
+}
+
+// Hang blocks all writes to the device until the first call of resume.
+func (d *Disk) Hang() (resume func()) {
+	d.control(freezeRequest)
+	return sync.OnceFunc(func() { d.control(thawRequest) })
 }
 
 func (d *Disk) control(request uintptr) {

@@ -23,6 +23,8 @@ const (
 	packetsDelayedMax = 4096
 	// packetSizeMax is the MTU of the links.
 	packetSizeMax = 1500
+	// queueTimeMax is the buffer of a link with a rate limit. Packets that would wait longer are dropped.
+	queueTimeMax = 100 * time.Millisecond
 	// hostsMax is the number of subnets with four addresses in 198.18.0.0/16.
 	hostsMax = 1 << 14
 )
@@ -66,6 +68,8 @@ type Impairment struct {
 	Delay time.Duration
 	// Jitter is the limit of a further, random delay.
 	Jitter time.Duration
+	// BitsPerSecond limits the rate, unless it is zero. All connections share one queue.
+	BitsPerSecond int
 	// SizeMax drops larger packets, unless it is zero.
 	SizeMax int
 	// OpenConnections drops the packets of connections that are open already, as a firewall does that has lost its state.
@@ -92,6 +96,8 @@ type activeImpairment struct {
 	Impairment
 	// newConnections has the pairs of ports whose handshake came after the impairment began.
 	newConnections map[uint32]bool
+	// idleAt is the time at which the queue of the rate limit becomes empty.
+	idleAt time.Time
 }
 
 type delayedPacket struct {
@@ -122,7 +128,7 @@ func NewLinks(t testing.TB, count int) *Links {
 
 // Impair adds a fault to the packets from one member to another, until heal is called.
 func (l *Links) Impair(from, to int, impairment Impairment) (heal func()) {
-	d, active := l.directions[from][to], &activeImpairment{impairment, map[uint32]bool{}}
+	d, active := l.directions[from][to], &activeImpairment{Impairment: impairment, newConnections: map[uint32]bool{}}
 	d.mutex.Lock()
 	defer d.mutex.Unlock()
 	d.impairments = append(d.impairments, active)
@@ -208,8 +214,9 @@ func (d *direction) send(packet []byte) {
 	var delay time.Duration
 	dropped := false
 	for _, impairment := range d.impairments {
-		dropped = impairment.drops(packet) || dropped
-		delay += impairment.Delay + rand.N(impairment.Jitter+1)
+		wait, fits := impairment.enqueue(len(packet))
+		dropped = impairment.drops(packet) || !fits || dropped
+		delay += wait + impairment.Delay + rand.N(impairment.Jitter+1)
 	}
 	switch {
 	case dropped || d.delayedCount == packetsDelayedMax:
@@ -230,6 +237,20 @@ func (d *direction) deliverDelayed() {
 		d.delayedCount--
 		d.mutex.Unlock()
 	}
+}
+
+// enqueue returns the time until a packet has passed the rate limit, and whether the queue has room for it.
+func (i *activeImpairment) enqueue(size int) (wait time.Duration, fits bool) {
+	if i.BitsPerSecond == 0 {
+		return 0, true
+	}
+	now := time.Now()
+	if wait = max(0, i.idleAt.Sub(now)); wait > queueTimeMax {
+		return 0, false
+	}
+	wait += time.Duration(8*size) * time.Second / time.Duration(i.BitsPerSecond)
+	i.idleAt = now.Add(wait)
+	return wait, true
 }
 
 func (i *activeImpairment) drops(packet []byte) bool {
