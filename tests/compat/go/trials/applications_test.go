@@ -116,13 +116,17 @@ func (s *side) repeat(p pace, call func(ctx context.Context, number int) error) 
 	s.tasks.Go(func() {
 		for number, due := 0, p.first; s.begun.Add(due).Before(end); number, due = number+1, due+p.interval {
 			s.sleepUntil(due)
-			s.tasks.Go(func() {
-				begun := time.Now()
-				ctx, cancel := context.WithTimeout(s.t.Context(), p.deadline)
-				defer cancel()
-				s.endCall(p.name, begun, p.isProbe, call(ctx, number))
-			})
+			s.startCall(p, func(ctx context.Context) error { return call(ctx, number) })
 		}
+	})
+}
+
+func (s *side) startCall(p pace, call func(context.Context) error) {
+	s.tasks.Go(func() {
+		begun := time.Now()
+		ctx, cancel := context.WithTimeout(s.t.Context(), p.deadline)
+		defer cancel()
+		s.endCall(p.name, begun, p.isProbe, call(ctx))
 	})
 }
 

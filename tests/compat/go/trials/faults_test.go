@@ -3,7 +3,11 @@
 package trials
 
 import (
+	"context"
 	"fmt"
+	"net/http"
+	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -53,6 +57,21 @@ func (f fault) delayed(wait time.Duration) fault {
 		play(s, r)
 	}
 	return f
+}
+
+// beside returns a fault that plays two faults at the same time.
+func (f fault) beside(other fault) fault {
+	return fault{
+		text:      f.text + ", and " + other.text,
+		length:    max(f.length, other.length),
+		needsDisk: f.needsDisk || other.needsDisk,
+		play: func(s *side, r roles) {
+			var playing sync.WaitGroup
+			playing.Go(func() { other.play(s, r) })
+			f.play(s, r)
+			playing.Wait()
+		},
+	}
 }
 
 // links is a set of directions between members.
@@ -127,6 +146,30 @@ func largePackets(l links, length time.Duration) fault {
 	return impaired("loss of large packets", l, member.Impairment{SizeMax: smallPacketSize}, length)
 }
 
+// narrow limits the rate of links. The applications alone would not fill them, so large puts run beside it.
+func narrow(l links, megabits int, writer role, length time.Duration) fault {
+	limit := member.Impairment{BitsPerSecond: megabits * 1_000_000}
+	return impaired(fmt.Sprintf("%d Mbit/s", megabits), l, limit, length).beside(largePuts(writer, limit.BitsPerSecond/8, length))
+}
+
+// largePuts sends bursts of puts to a member. They count as calls of an application.
+func largePuts(target role, size int, length time.Duration) fault {
+	const count, interval = 3, 4 * second
+	return fault{text: fmt.Sprintf("puts of %d kB at %v", size/1000, target), length: length, play: func(s *side, r roles) {
+		client, value := s.connect(s.members[r[target]]), strings.Repeat("v", size)
+		puts := pace{name: fmt.Sprint("large put at m", r[target]), deadline: patientDeadline}
+		for left := length; left > 0; left -= interval {
+			for range count {
+				s.startCall(puts, func(ctx context.Context) error {
+					_, err := client.Put(ctx, "large", value)
+					return err
+				})
+			}
+			time.Sleep(min(left, interval))
+		}
+	}}
+}
+
 // silence drops the packets of open connections. New connections work.
 func silence(l links, length time.Duration) fault {
 	return impaired("silence of open connections", l, member.Impairment{OpenConnections: true}, length)
@@ -186,6 +229,39 @@ func restart(target role, signal syscall.Signal, length time.Duration) fault {
 		m.Kill(s.t)
 		m.Relaunch(s.t)
 	})
+}
+
+// rollingRestart terminates each member in turn, once the previous member is ready. A step has a minimum length, so that both
+// sides usually restart at the same times.
+func rollingRestart(members int, first role, down time.Duration) fault {
+	step := down + 1500*millisecond
+	return fault{
+		text:   fmt.Sprintf("rolling restart from %v on, each down for %v", first, down),
+		length: time.Duration(members) * step,
+		play: func(s *side, r roles) {
+			for turn := range role(members) {
+				target, next := (first+turn)%role(members), time.After(step)
+				s.note("m%d gets SIGTERM", r[target])
+				restart(target, terminate, down).play(s, r)
+				err := s.settle(func(ctx context.Context) error {
+					_, err := s.fetch(member.Must(http.NewRequestWithContext(ctx, http.MethodGet, s.members[r[target]].URL()+"/readyz", nil)))
+					return err
+				})
+				if err != nil {
+					s.violate("m%d is not ready after its restart: %v", r[target], err)
+					return
+				}
+				s.note("m%d is ready", r[target])
+				<-next
+			}
+		},
+	}
+}
+
+func hungSyncs(target role, length time.Duration) fault {
+	f := onMember("hung syncs", target, length, func(s *side, number int) { s.disks[number].Stall(length) })
+	f.needsDisk = true
+	return f
 }
 
 // slowDisk stalls a disk again and again. A sync completes between two stalls.

@@ -104,10 +104,12 @@ var named = []schedule{
 		then(second, loss(allLinks, 0.1, 2*second), delay(linksOf(leader), 50*millisecond, 2*second)).
 		then(second, gap(from(leader), 2*second), largePackets(to(1), second)).
 		then(second, flap(between(leader, 1), 200*millisecond, 200*millisecond, 2*second), silence(linksOf(2), 2*second)).
+		then(second, narrow(linksOf(leader), 2, 1, 3*second)).
 		then(second, slowDisk(leader, 300*millisecond, second)).
 		then(second, pause(leader, 2*second)).
 		then(second, restart(leader, kill, second)).
-		then(3*second, restart(1, terminate, second)),
+		then(3*second, hungSyncs(2, 3*second).beside(restart(1, terminate, 2*second))).
+		then(3*second, rollingRestart(3, 1, second)),
 }
 
 // dice draws the parts of one schedule.
@@ -122,7 +124,7 @@ func draw(seed uint64) schedule {
 	d.members = pick(d, 3, 3, 4, 5)
 	s := schedule{name: fmt.Sprint("seed-", seed), members: d.members, firstLeader: d.IntN(d.members), adapted: d.IntN(4) > 0}
 	for s.length() < drawnLength-3*second {
-		faults := []fault{pick(d, d.linkFault, d.linkFault, d.linkFault, d.memberFault)()}
+		faults := []fault{pick(d, d.linkFault, d.linkFault, d.linkFault, d.memberFault, d.memberFault)()}
 		if d.IntN(3) == 0 {
 			faults = append(faults, d.linkFault().delayed(d.duration(10*millisecond, 2*second)))
 		}
@@ -169,13 +171,19 @@ func (d dice) linkFault() fault {
 		delay(d.links(), d.duration(20*millisecond, 500*millisecond), lasting),
 		flap(d.links(), d.duration(50*millisecond, 1500*millisecond), d.duration(100*millisecond, 1500*millisecond), lasting),
 		largePackets(d.links(), lasting),
+		narrow(pick(d, allLinks, linksOf(d.role())), pick(d, 1, 2, 5, 10), d.role(), lasting),
 	)
 }
 
 func (d dice) memberFault() fault {
+	hung, down := d.pair()
+	hang := d.duration(pick(d, 2*second, 6*second), 10*second)
 	return pick(d,
 		pause(d.role(), d.outage()),
 		restart(d.role(), pick(d, kill, terminate), d.duration(200*millisecond, 5*second)),
 		slowDisk(d.role(), d.duration(100*millisecond, 2*second), d.duration(3*second, 10*second)),
+		hungSyncs(hung, hang),
+		hungSyncs(hung, hang).beside(restart(down, pick(d, kill, terminate), hang)),
+		rollingRestart(d.members, d.role(), d.duration(second, 3*second)),
 	)
 }
