@@ -390,7 +390,8 @@ impl Shard {
         // The apply may lag behind the commit; then the cluster's state is one of a later index.
         let together = self.state.cluster.is_unchanged_after(index);
         let wanted = wanted
-            || self.storage.repair.wants_checkpoint()
+            || self.storage.repair.wants_checkpoint(last_index)
+            || self.storage.checkpoints.unreadable.is_some()
             || self.wants_backup()
             || self.storage.frees_memory(index, state)
             || self.storage.needs_checkpoint(index);
@@ -452,7 +453,6 @@ impl Shard {
     }
 
     fn begin_checkpoint(&mut self, effects: &mut Effects) {
-        self.storage.repair.checkpoint_begun();
         let walk = StateWalk::new(&mut self.state.keyspace);
         let mark = walk.mark();
         let term = self

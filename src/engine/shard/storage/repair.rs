@@ -20,29 +20,28 @@ pub(crate) struct Repair {
     raised: bool,
     /// Segment before which all damage lies.
     damaged_before: Option<SegmentSequence>,
-    /// The log must get shorter, whatever it holds.
-    wants_checkpoint: bool,
+    /// Lowest index of a checkpoint that releases the damaged segments.
+    checkpoint_index_min: Index,
 }
 
 impl Repair {
-    /// Whether a checkpoint must be taken though none is due.
-    pub(crate) fn wants_checkpoint(&self) -> bool {
-        self.wants_checkpoint
-    }
-
-    /// One was begun.
-    pub(crate) fn checkpoint_begun(&mut self) {
-        self.wants_checkpoint = false;
+    /// Returns whether the repair needs a newer checkpoint than the durable one at `last`. So a checkpoint that fails, or
+    /// comes too early, is followed by another one.
+    pub(crate) fn wants_checkpoint(&self, last: Index) -> bool {
+        last < self.checkpoint_index_min
     }
 }
 
 impl Shard {
-    /// A segment is corrupt. Said at each scrub, so a checkpoint that came too early, or
-    /// failed, is followed by another one.
+    /// Notes that a sealed segment is corrupt.
     pub(in crate::shard) fn damage_found(&mut self) {
         let last = self.storage.log.sealed_segments().last().copied();
         self.storage.repair.damaged_before = last.map(|segment| segment.summary.sequence.next());
-        self.storage.repair.wants_checkpoint = last.is_some();
+        // Segments that a restart has found are released only by a new checkpoint.
+        let newer = self.storage.checkpoints.last_index().next();
+        let successors = self.storage.log.segments().skip(1);
+        let needed = successors.map(|next| next.first_index.max(newer)).max();
+        self.storage.repair.checkpoint_index_min = needed.unwrap_or_default();
         self.storage.repair.to_raise = !self.group.has_peers;
     }
 
@@ -51,7 +50,6 @@ impl Shard {
         let last = self.last_checkpoint();
         if let Some(last) = last.filter(|last| last.id.index == index) {
             self.storage.checkpoints.unreadable(last.id);
-            self.storage.repair.wants_checkpoint = true;
         }
     }
 

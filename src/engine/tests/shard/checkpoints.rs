@@ -360,3 +360,37 @@ fn damage_is_repaired_by_a_checkpoint() {
     let mut driver = driver.crash();
     assert!(driver.contents().len() == before.len() + 1);
 }
+
+/// Goal: a repair whose checkpoint fails is retried without a second report, because the next scrub is a day away. A lone
+/// member rejects writes until then.
+#[test]
+fn failed_repair_is_retried() {
+    for is_log in [true, false] {
+        let mut settings = settings();
+        settings.checkpoints.payload_bytes_min = u64::MAX;
+        let mut driver = Driver::start(Disk::default(), settings);
+        let (_, backup) = driver.call(Request::from(LocalRequest::Checkpoint));
+        let Ok(Response::Checkpoint(old)) = backup else {
+            panic!("{backup:?}");
+        };
+        while driver.shard.log().sealed_segments().is_empty() {
+            write(&mut driver, "a", VALUE_BYTES);
+        }
+        let newest = |driver: &Driver| driver.shard.last_checkpoint().map(|last| last.id.index);
+        driver.checkpoint_space = false;
+        driver.hand_in(match is_log {
+            true => Event::LogDamaged,
+            false => Event::CheckpointDamaged(old),
+        });
+        driver.settle();
+        assert_eq!(newest(&driver), Some(old));
+        driver.checkpoint_space = true;
+        driver.now = driver.now + Duration::from_secs(CHECKPOINT_RETRY_SECONDS);
+        for _ in 0..10 {
+            driver.tick();
+            driver.settle();
+        }
+        assert!(newest(&driver) > Some(old), "damage in the log: {is_log}");
+        write(&mut driver, "b", 10);
+    }
+}
