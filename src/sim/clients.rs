@@ -96,9 +96,7 @@ impl Cluster {
         kind: &'static str,
         must_succeed: bool,
     ) -> Verdict {
-        let member = &self.members[number];
-        // A member that is down responds to nothing.
-        if member.process.is_none() {
+        if !self.accepts_calls(number) {
             return Ok(());
         }
         let operation = self.history.next_operation();
@@ -164,6 +162,8 @@ impl Cluster {
         };
         let revision = answer.header.revision;
         self.siblings.note_lease(asked.lease, &answer.result);
+        self.statistics.no_space += u64::from(matches!(answer.result, Err(Refusal::NoSpace)));
+        self.answered_while_rolling(operation, &asked, &answer.result)?;
         let kind = kind_of(&answer.result);
         self.line(
             number,

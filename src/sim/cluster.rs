@@ -84,6 +84,11 @@ pub(super) enum Next {
     Watches(usize, u32),
     /// Clients that watch leave and resume.
     Watchers,
+    /// A member that stops looks whether its present stage is complete.
+    Stop(usize, u32),
+    Scrub(usize, u32),
+    /// The operator looks at alarms, and upgrades a member from this time on.
+    Maintain(Moment),
     Mend,
     /// A rebuilt member loses its log once more.
     LoseLog(usize),
@@ -138,6 +143,8 @@ pub(super) struct Cluster {
     pub(super) trace: Trace,
     pub(super) statistics: Statistics,
     pub(super) phase: Phase,
+    /// End of the random faults, once they have begun.
+    pub(super) faults_until: Moment,
     pub(super) network: Network,
     pub(super) network_dice: Dice,
     /// Dice for broken connections and lasting faults.
@@ -219,6 +226,7 @@ impl Cluster {
             options,
             statistics: Statistics::default(),
             phase: Phase::Runbook,
+            faults_until: Moment(0),
             network: Network::new(SIM_MEMBERS_MAX),
             network_dice: Dice::new(seed, 4),
             link_dice: Dice::new(seed, 12),
@@ -264,11 +272,13 @@ impl Cluster {
     pub(super) fn begin_faults(&mut self) {
         self.phase = Phase::Faults;
         let calm = self.now.after(self.options.faults_for);
+        self.faults_until = calm;
         self.schedule.plan(calm, Next::Calm);
         self.schedule
             .plan(calm.after(self.options.calm_for), Next::CalmOver);
         self.plan_in(self.conditions.fault_interval, Next::Fault);
         self.plan_break();
+        self.begin_maintenance();
         if self.v2.is_some() {
             self.schedule.plan(self.now, Next::V2);
         }
@@ -331,8 +341,9 @@ impl Cluster {
                 }
                 process.tick_planned = None;
                 process.shard.set_wall_time(Duration::from_nanos(now.0));
-                let memory_used_bytes = 0;
-                self.hand_in(member, Event::Tick { memory_used_bytes })
+                let memory_used_bytes = process.memory_used_bytes(now);
+                self.hand_in(member, Event::Tick { memory_used_bytes })?;
+                self.report_checkpoint_room(member)
             }
             Next::Written(member, life) => self.written(member, life),
             Next::Prepared(member, life, segment) => self.prepared(member, life, segment),
@@ -418,6 +429,9 @@ impl Cluster {
                 self.move_watchers();
                 Ok(())
             }
+            Next::Stop(member, life) => self.continue_stop(member, life),
+            Next::Scrub(member, life) => self.scrub(member, life),
+            Next::Maintain(due) => self.maintain(due),
             Next::Mend => {
                 // The calm began with a reset, and no connection breaks during it.
                 if self.phase == Phase::Faults {
@@ -527,6 +541,8 @@ impl Cluster {
             | Next::Watches(member, _)
             | Next::CheckpointWritten(member, _)
             | Next::CheckpointRead(member, ..)
+            | Next::Stop(member, _)
+            | Next::Scrub(member, _)
             | Next::Known(member, ..)
             | Next::LogRead(member, ..) => *member,
             Next::Deliver(delivery) => delivery.to,

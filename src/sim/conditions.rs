@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use kontiki_engine::base::ShardId;
+use kontiki_engine::base::{Feature, ShardId};
 use kontiki_engine::raft::Windows;
 use kontiki_engine::shard::Prefixes;
 use kontiki_engine::shard::checkpoints::CheckpointLimits;
@@ -15,12 +15,15 @@ use kontiki_engine::wal::Geometry;
 use super::dice::Dice;
 use super::network::Weather;
 use super::runbooks::Runbook;
+use super::upgrades::Setup;
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum FaultKind {
     /// The process dies; the machine goes on.
     Kill,
+    /// The process gets SIGTERM.
+    Stop,
     /// The machine loses power.
     PowerCut,
     /// The process dies between two effects.
@@ -43,6 +46,10 @@ pub enum FaultKind {
     Spoil,
     /// A part of a checkpoint's file goes bad at rest.
     SpoilCheckpoint,
+    /// A sealed segment or a checkpoint goes bad, and the scrub of the running member finds it.
+    Rot,
+    /// The next checkpoint cannot be written.
+    CheckpointFailure,
     /// Files of the log are gone at the next start: all of them, or the newest.
     LoseLog,
     /// The clock runs at another rate.
@@ -90,6 +97,9 @@ const WEIGHTS: &[(FaultKind, u64)] = &[
     (FaultKind::LoseLog, 2),
     (FaultKind::Drift, 30),
     (FaultKind::Blackout, 2),
+    (FaultKind::Stop, 4),
+    (FaultKind::Rot, 3),
+    (FaultKind::CheckpointFailure, 1),
 ];
 
 /// Faults that need more than one member.
@@ -203,6 +213,8 @@ pub struct Conditions {
     pub storm: Weather,
     /// Procedure with which the run begins.
     pub runbook: Option<Runbook>,
+    /// Setup of new members.
+    pub setup: Setup,
 }
 
 impl Conditions {
@@ -215,6 +227,9 @@ impl Conditions {
         (self.hangs_in_calm, self.slow_in_calm) = (false, false);
         self.membership.strict = true;
         self.runbook = None;
+        self.setup.level = self.setup.level.max(Feature::Shards.level());
+        // Only the root shard takes compactions, so the operator of a prefix shard could not free space.
+        self.setup.limit = None;
         self.faults
             .retain(|(_, kind)| shard == ShardId::ROOT || *kind != FaultKind::Membership);
     }
@@ -325,6 +340,7 @@ impl Conditions {
             lease_checkpoint_interval: (dice.below(2) == 0)
                 .then(|| dice.time(millis(500), millis(5_000))),
             runbook: None,
+            setup: Setup::UPGRADED,
         };
         if conditions.has_mixed_flags {
             // Long enough for other members to have a fraction of it.
@@ -339,6 +355,7 @@ impl Conditions {
         if has_minority && is_chosen {
             conditions.runbook = Some(Runbook::ALL[dice.place(Runbook::ALL.len())]);
         }
+        conditions.setup = Setup::draw(&conditions, &mut Dice::new(seed, 30));
         conditions
     }
 }

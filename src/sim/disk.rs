@@ -36,6 +36,8 @@ pub struct Disk {
     placed: Vec<Placed>,
     /// Original bytes under the damage.
     damage: Vec<Write>,
+    /// Whether the log ever had damage. Recovery leaves it in place where it needs nothing.
+    was_damaged: bool,
     /// Pages that return a read error, even after a write.
     unreadable: UnreadablePages,
     /// Files of the log that are gone.
@@ -100,6 +102,7 @@ impl Disk {
             unsynced: Vec::new(),
             placed: Vec::new(),
             damage: Vec::new(),
+            was_damaged: false,
             unreadable: UnreadablePages::new(),
             lost: None,
             recycled: Vec::new(),

@@ -47,6 +47,7 @@ impl Cluster {
         self.line(0, What::Over);
         self.all_answered()?;
         self.members_are_equal()?;
+        self.is_upgraded()?;
         for number in self.present() {
             self.gone_if_removed(number)?;
         }

@@ -126,6 +126,9 @@ impl Cluster {
                 self.members[number].faults.read_fails = true;
                 self.line(number, What::ReadWillFail);
             }
+FaultKind::Stop => return self.terminate(number),
+FaultKind::Rot => return self.rot(number),
+FaultKind::CheckpointFailure => self.members[number].faults.checkpoint_fails = true,
             FaultKind::Spoil => return self.spoil(number),
             FaultKind::LoseLog => return self.lose_log(number),
             FaultKind::SpoilCheckpoint => return self.spoil_checkpoint(number),
@@ -414,7 +417,7 @@ impl Cluster {
     }
 
     /// Returns whether the disk may be damaged; one at a time.
-    fn may_spoil(&self, number: usize) -> bool {
+    pub(super) fn may_spoil(&self, number: usize) -> bool {
         self.is_spared(number) && self.members.iter().all(Member::is_whole)
     }
 
@@ -479,6 +482,7 @@ impl Cluster {
             let tear = self.tear();
             self.crash(number, Some(tear));
         }
+        self.finish_maintenance(number);
         let member = &mut self.members[number];
         member.faults = DiskFaults::default();
         member.trap = None;
@@ -490,7 +494,7 @@ impl Cluster {
 }
 
 /// Returns the time before which a block must have been written to count as proven durable.
-fn vouched_before(member: &Member, now: Moment) -> Instant {
+pub(super) fn vouched_before(member: &Member, now: Moment) -> Instant {
     let local = member.clock.read(now);
     if local.since(member.undisturbed_since) < UNDISTURBED_MIN {
         return Instant(0);

@@ -9,16 +9,14 @@ use kontiki_engine::base::advice::RETRANSMISSION_MS_SHORT;
 use kontiki_engine::base::limits::WRITE_KEYS_DEFAULT;
 use kontiki_engine::base::planted::{Defect, Planted};
 use kontiki_engine::base::timeouts::PRIORITY_DEFAULT;
-use kontiki_engine::base::{
-    ClusterId, FeatureLevel, HistoryId, Incarnation, Index, Instant, MemberId, ShardId,
-};
+use kontiki_engine::base::{ClusterId, HistoryId, Incarnation, Index, Instant, MemberId, ShardId};
 use kontiki_engine::checkpoint::Source;
 use kontiki_engine::keyspace::Keyspace;
 use kontiki_engine::keyspace::auth::AuthTable;
 use kontiki_engine::keyspace::digest::Digest;
 use kontiki_engine::keyspace::state::{StateBuilder, StateMark};
 use kontiki_engine::shard::event::{
-    Admission, Identity, KnownMembers, LogRead, Member as ShardMember,
+    Admission, AlarmKind, Identity, KnownMembers, LogRead, Member as ShardMember,
 };
 use kontiki_engine::shard::restart::{Restart, repairs};
 use kontiki_engine::shard::{FirstState, Settings, Shard};
@@ -34,7 +32,9 @@ use super::disk::{Disk, Loss, Tear};
 use super::flags::Flags;
 use super::recovery::recover;
 use super::runbooks::Runbook;
+use super::stops::Stop;
 use super::trace::StartFailure;
+use super::upgrades::Setup;
 use super::watchers::Hub;
 use super::writes::CheckpointWrite;
 
@@ -46,6 +46,8 @@ pub(super) struct Member {
     /// Number of members that form the cluster; zero for one that joins later.
     founders: usize,
     conditions: Conditions,
+    /// Setup of its next start.
+    pub(super) setup: Setup,
     pub(super) disk: Disk,
     pub(super) clock: Clock,
     pub(super) process: Option<Process>,
@@ -98,6 +100,7 @@ pub(super) struct DiskFaults {
     pub(super) hangs_reads: bool,
     pub(super) sync_fails: bool,
     pub(super) read_fails: bool,
+    pub(super) checkpoint_fails: bool,
 }
 
 /// Copy of a member's directory.
@@ -121,6 +124,12 @@ pub(super) struct Trap {
 pub(super) struct Process {
     pub(super) shard: Shard,
     pub(super) flags: Flags,
+    pub(super) setup: Setup,
+    pub(super) stop: Option<Stop>,
+    /// Whether an earlier process has left a CORRUPT alarm.
+    pub(super) began_with_corrupt_alarm: bool,
+    /// Whether the next checkpoint fits, as last reported to the shard.
+    pub(super) has_checkpoint_room: bool,
     /// Whether it keeps the record of the held state. That second defence would hide planted defects of the first.
     records: bool,
     /// Write in progress.
@@ -211,6 +220,7 @@ impl Member {
             number,
             founders,
             conditions: conditions.clone(),
+            setup: conditions.setup,
             incarnation: Incarnation(number as u128 + 1),
             known: KnownMembers::default(),
             aside: None,
@@ -421,7 +431,7 @@ impl Member {
         bytes
     }
 
-    fn log_identity(&self) -> LogIdentity {
+    pub(super) fn log_identity(&self) -> LogIdentity {
         LogIdentity {
             cluster: CLUSTER,
             member: self.id(),
@@ -435,6 +445,16 @@ impl Member {
         // An emptied directory was not restored, and the operator has removed the flag by then.
         let is_emptied_founder = self.founders > 0 && (self.is_wiped() || self.adopted);
         let runbook = conditions.runbook.filter(|_| !is_emptied_founder);
+        let limit = |is_budget| {
+            let limit = self
+                .setup
+                .limit
+                .filter(|limit| limit.is_budget == is_budget);
+            limit.map(|limit| limit.bytes)
+        };
+        let (quota_bytes, budget_bytes) = (limit(false), limit(true));
+        let mut checkpoints = conditions.checkpoints;
+        checkpoints.states_bytes_max = budget_bytes.unwrap_or(checkpoints.states_bytes_max);
         Settings {
             shard: conditions.shard,
             prefixes: conditions.prefixes.clone(),
@@ -465,13 +485,13 @@ impl Member {
             pre_vote: flags.pre_vote,
             windows: flags.windows,
             recent_bytes_max: conditions.recent_bytes_max,
-            checkpoints: conditions.checkpoints,
+            checkpoints,
             version: (3, 7),
-            level: FeatureLevel::NEWEST,
-            quota_bytes: None,
+            level: self.setup.level,
+            quota_bytes,
             token_ttl: std::time::Duration::from_mins(5),
             auto_compaction: None,
-            memory_budget_bytes: u64::MAX,
+            memory_budget_bytes: budget_bytes.unwrap_or(u64::MAX),
             election_timeout: flags.election_timeout,
             seed,
             planted,
@@ -576,6 +596,10 @@ impl Member {
             leads: false,
         };
         self.process = Some(Process {
+            setup: self.setup,
+            stop: None,
+            began_with_corrupt_alarm: shard.cluster().in_force(AlarmKind::Corrupt),
+            has_checkpoint_room: true,
             shard,
             flags,
             records,

@@ -35,6 +35,7 @@ impl Cluster {
         let Some(process) = &mut member.process else {
             return Ok(());
         };
+        self.statistics.sent.insert(&event);
         let now = member.clock.read(self.now);
         let mut steps = Steps::new(self.conditions.turn_steps);
         process.hub.begin_turn(&process.shard);
@@ -190,6 +191,7 @@ impl Cluster {
             alive = alive && self.survives(number);
             if alive {
                 let to = member_number(to);
+                self.check_message(number, to, &message)?;
                 self.pledge(number, to, &message)?;
                 self.send(number, to, message);
             }

@@ -5,6 +5,7 @@ use std::ops::AddAssign;
 
 use super::checker::Violation;
 use super::conditions::FaultKind;
+use super::events::EventKinds;
 
 /// Result of one run.
 #[derive(Clone, Debug)]
@@ -29,6 +30,8 @@ macro_rules! statistics {
         pub struct Statistics {
             /// Faults, by kind.
             pub faults: BTreeMap<FaultKind, u64>,
+            /// Kinds of events that shards were sent.
+            pub sent: EventKinds,
             $($(#[$meta])* pub $counter: u64,)+
         }
 
@@ -37,6 +40,7 @@ macro_rules! statistics {
                 for (&kind, count) in &other.faults {
                     *self.faults.entry(kind).or_default() += count;
                 }
+                self.sent.extend(other.sent);
                 $(self.$counter += other.$counter;)+
             }
         }
@@ -62,6 +66,16 @@ statistics! {
     crashes,
     /// Members that started.
     starts,
+    /// Graceful stops that were completed; part of the crashes.
+    stops,
+    /// Members that got the newest feature level.
+    upgrades,
+    /// Requests that were rejected with NOSPACE.
+    no_space,
+    /// Requests of the operator to clear an alarm.
+    disarms,
+    /// Damage that a scrub found.
+    scrub_findings,
     /// Terms that had a leader, after the first.
     leader_changes,
     /// Uncommitted tails that were replaced.

@@ -15,6 +15,7 @@ use super::checker::{Promise, Verdict, Violation, broken};
 use super::clock::Moment;
 use super::cluster::{Cluster, Next};
 use super::member::member_id;
+use super::rolling::Rolling;
 use super::trace::What;
 
 /// Time between two attempts at a step. Short, because scripts act at once.
@@ -47,6 +48,12 @@ pub enum Runbook {
     LeaderDiverges,
     /// One follower does, and is rebuilt.
     FollowerDiverges,
+    /// All members are stopped and started in turn, and no client notices.
+    GracefulRestart,
+    /// The same, from an older feature level.
+    RollingUpgrade,
+    /// The quota or the memory budget is exhausted, and the operator makes room without a restart.
+    OutOfSpace,
 }
 
 /// Action or condition, with its name. Returns whether it is done.
@@ -83,7 +90,7 @@ const DIVERGENCE_ENDS: Step = ("the members that have diverged end", |cluster| {
 });
 
 impl Runbook {
-    pub const ALL: [Runbook; 9] = [
+    pub const ALL: [Runbook; 12] = [
         Runbook::Restore,
         Runbook::BootstrapWithMajority,
         Runbook::WipeAfterBootstrap,
@@ -93,6 +100,9 @@ impl Runbook {
         Runbook::AddLearner,
         Runbook::LeaderDiverges,
         Runbook::FollowerDiverges,
+        Runbook::GracefulRestart,
+        Runbook::RollingUpgrade,
+        Runbook::OutOfSpace,
     ];
 
     /// Returns whether the first members have `--bootstrap-with-majority`.
@@ -163,6 +173,19 @@ impl Runbook {
                 SERVES,
                 START_ALL,
             ],
+            Runbook::GracefulRestart | Runbook::RollingUpgrade => &[
+                START_ALL,
+                SETTLES,
+                ("restart all members in turn", Cluster::roll),
+                HAS_ALL_FEATURES,
+            ],
+            Runbook::OutOfSpace => &[
+                START_ALL,
+                SERVES,
+                ("fill the store", Cluster::fill),
+                PAUSE,
+                ("delete, compact and disarm", Cluster::make_room),
+            ],
             Runbook::AddLearner => &[
                 START_ALL,
                 SETTLES,
@@ -197,6 +220,9 @@ pub(super) struct Progress {
     /// Member that is rebuilt.
     subject: usize,
     falsifies_digests: bool,
+    pub(super) rolling: Option<Rolling>,
+    /// Last put that was to fill the store.
+    pub(super) filler: Option<u32>,
 }
 
 impl Cluster {
@@ -269,7 +295,7 @@ impl Cluster {
         self.majority().end..self.options.members
     }
 
-    fn shard(&self, number: usize) -> Option<&Shard> {
+    pub(super) fn shard(&self, number: usize) -> Option<&Shard> {
         Some(&self.members[number].process.as_ref()?.shard)
     }
 

@@ -9,6 +9,7 @@ use super::checker::Verdict;
 use super::checker::replicas::Replicas;
 use super::cluster::{Cluster, Next};
 use super::member::Member;
+use super::upgrades::Setup;
 
 /// Longest simulated wait for a condition.
 const WAIT_MAX: Duration = Duration::from_mins(5);
@@ -22,6 +23,7 @@ impl Cluster {
         };
         let mut cluster = Cluster::new(options, ShardId::ROOT);
         cluster.conditions.runbook = None;
+        cluster.conditions.setup = Setup::UPGRADED;
         cluster.replicas = Replicas::default();
         cluster.conditions.patience = Duration::from_secs(1);
         cluster.conditions.segment_size_bytes = 1 << 20;

@@ -35,6 +35,7 @@ pub enum What {
         commit: u64,
         election_timeout: Duration,
         pre_vote: bool,
+        level: u8,
     },
     StartFailed(StartFailure),
     TornTail {

@@ -29,6 +29,8 @@ pub(super) enum CheckpointWrite {
     File(CheckpointId),
     /// Sync of the directory.
     Names,
+    /// Write of a checkpoint that has failed before.
+    Dropped,
 }
 
 impl Cluster {
@@ -118,7 +120,12 @@ impl Cluster {
             return Ok(());
         };
         let write = process.checkpoint_writes.pop_front();
-        match write.expect("each event has its write") {
+        let write = write.expect("each event has its write");
+        if self.is_failing(number, &write) {
+            return self.fail_checkpoint(number, &write);
+        }
+        match write {
+            CheckpointWrite::Dropped => Ok(()),
             CheckpointWrite::Block => self.hand_in(number, Event::CheckpointBlock),
             CheckpointWrite::File(id) => {
                 self.members[number].disk.finish_checkpoint(id.index);

@@ -61,6 +61,10 @@ pub enum Promise {
     DamageNoticed,
     /// A directory serves the member it was made for, and no other.
     OwnDirectory,
+    /// Neither the log nor a message needs a feature level that a member does not know.
+    KnownLevel,
+    /// The stored values stay within the quota and the memory budget.
+    WithinLimit,
     /// When the faults end, the cluster serves and its members agree. Under lasting faults, connected members serve.
     Liveness,
     /// The product's own assertions hold.

@@ -98,12 +98,26 @@ impl Disk {
             return false;
         }
         self.put(victim.segment, at, &bad);
+        self.was_damaged = true;
         self.damage.push(Write {
             segment: victim.segment,
             offset: at,
             bytes: page,
         });
         true
+    }
+
+    /// Returns the time of the last sync of a segment.
+    #[must_use]
+    pub fn last_sync_of(&self, segment: SegmentSequence) -> Instant {
+        let last = self.placed.iter().rfind(|placed| placed.segment == segment);
+        last.map_or(Instant(0), |placed| placed.since)
+    }
+
+    /// Returns whether the log ever had damage.
+    #[must_use]
+    pub fn was_damaged(&self) -> bool {
+        self.was_damaged
     }
 
     /// Removes files of the log, if the loss can be noticed. Returns whether anything was done.

@@ -19,6 +19,7 @@ impl Disk {
             let segment = *self.files.keys().nth(dice.place(self.files.len()))?;
             (segment, dice.place(size / PAGE) * PAGE)
         };
+        self.was_damaged = true;
         let pages = (first as u64..size as u64).step_by(PAGE);
         self.unreadable
             .insert(segment, pages.take(1 + dice.place(3)).collect());

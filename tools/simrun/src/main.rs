@@ -74,9 +74,13 @@ type Count = fn(&Statistics) -> u64;
 
 /// So much must happen in a hundred seeds of at least three members and ten minutes each: fewer, and the seeds are not worth
 /// what they seem to be.
-const MINIMUMS_PER_100_SEEDS: [(&str, u64, Count); 24] = [
+const MINIMUMS_PER_100_SEEDS: [(&str, u64, Count); 28] = [
     ("runbooks", 12, |all| all.runbooks),
     ("changes of users and roles", 5_000, |all| all.auth_changes),
+    ("graceful stops", 500, |all| all.stops),
+    ("upgraded members", 25, |all| all.upgrades),
+    ("requests to disarm", 100, |all| all.disarms),
+    ("findings of scrubs", 100, |all| all.scrub_findings),
     ("held appends", 10_000, |all| all.appends_held),
     ("crashes", 10_000, |all| all.crashes),
     ("leader changes", 8_000, |all| all.leader_changes),
@@ -419,6 +423,14 @@ impl Findings {
             statistics.removals,
             statistics.transfers,
             statistics.foreign_directories,
+        );
+        println!(
+            "maintenance: {} graceful stops, {} upgraded members, {} times NOSPACE, {} requests to disarm, {} findings of scrubs",
+            statistics.stops,
+            statistics.upgrades,
+            statistics.no_space,
+            statistics.disarms,
+            statistics.scrub_findings
         );
         println!(
             "world: {} leaders with hanging disks lead no more, {} disks hung in the calm, {} times all were slow in it, {} damaged checkpoints noticed, {} pairs met \

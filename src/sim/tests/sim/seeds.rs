@@ -92,6 +92,8 @@ fn three_members() {
             all.calm_slow > 0,
             all.bad_checkpoints > 5 && all.unreadable > 3,
             all.greetings_refused > 5,
+            all.stops > 10 && all.upgrades > 2,
+            all.disarms > 0 && all.scrub_findings > 2,
             all.durable_notices > 100,
             all.appends_held > 100 && all.auth_changes > 100,
             all.faults.get(&FaultKind::Break) > Some(&100),
@@ -118,6 +120,25 @@ fn v2_clients() {
             all.checkpoint_installs > 0 && all.crashes > 10,
         ]
     });
+}
+
+/// Goal: shards get every kind of event that a server can send them.
+#[test]
+fn every_event_is_sent() {
+    let mut all = Statistics::default();
+    let is_complete = (1..=SEEDS_MAX).any(|seed| {
+        let report = run(Options {
+            members: 3,
+            shards: if seed == 1 { 2 } else { 1 },
+            faults_for: Duration::from_mins(1),
+            calm_for: Duration::from_secs(12),
+            ..Options::of_seed(seed)
+        });
+        passes(&report);
+        all += &report.statistics;
+        all.sent.missing().is_empty()
+    });
+    assert!(is_complete, "never sent: {:?}", all.sent.missing());
 }
 
 /// Goal: every runbook completes with three and with five members, and leaves a cluster that survives faults.
