@@ -21,9 +21,9 @@ impl Cluster {
     /// Damages a sealed segment or the checkpoint of a member that keeps running. Returns whether anything was done.
     pub(super) fn rot(&mut self, number: usize) -> bool {
         // Once a lone member has company, neither its operator nor a majority could repair it.
-        let mut faults = self.conditions.faults.iter();
+        let mut root_faults = self.options.conditions().faults.into_iter();
         let may_grow =
-            self.members.len() == 1 && faults.any(|(_, kind)| *kind == FaultKind::Membership);
+            self.members.len() == 1 && root_faults.any(|(_, kind)| kind == FaultKind::Membership);
         let Some(shard) = self
             .shard(number)
             .filter(|_| !may_grow && self.may_spoil(number))
