@@ -4,8 +4,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use kontiki_engine::base::LeaseId;
+use kontiki_engine::base::limits::RENEWAL_LAG_MAX;
 use kontiki_engine::shard::event::{
-    Answer, Caller, ClientRequest, Event, Refusal, Request, Response, Ticket,
+    Answer, Caller, ClientRequest, Event, LeaseResponse, Refusal, Request, Response, Ticket,
 };
 
 use super::checker::history::Outcome;
@@ -177,6 +178,14 @@ impl Cluster {
             self.leases.answered(asked.at, revision, response);
         }
         self.session_answered(number, operation, &answer.result)?;
+        // The leader's clock may be fast.
+        if matches!(
+            answer.result,
+            Ok(Response::Lease(LeaseResponse::KeptAlive(_)))
+        ) && self.now.since(asked.at) >= RENEWAL_LAG_MAX * 9 / 10
+        {
+            self.history.renewal_has_waited(operation);
+        }
         let was_connected = self.was_connected_for(&asked);
         self.statistics.connected_requests += u64::from(was_connected);
         match self.history.answer(operation, revision, &answer.result)? {

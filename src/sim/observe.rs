@@ -73,6 +73,9 @@ impl Cluster {
         if raft.commit() > applied {
             self.history.applying = self.history.applying.max(keyspace.head_revision() + 1);
         }
+        if leads {
+            self.history.at_leaders = self.history.at_leaders.max(keyspace.committed_revision());
+        }
         let mut truncated = None;
         let kept = keyspace.digest(seen.applied).map(|digest| digest.0);
         if seen.applied > Index(0) && (applied < seen.applied || kept != Some(seen.applied_digest))

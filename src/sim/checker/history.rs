@@ -35,6 +35,8 @@ struct Operation {
     state: State,
     /// Newest revision in any response before this request.
     seen: i64,
+    /// Value of [`History::at_leaders`] before this request.
+    at_leaders: i64,
     /// Highest acknowledged floor before this request.
     floor: i64,
     /// Revision that the request made.
@@ -50,6 +52,8 @@ pub struct History {
     seen: i64,
     /// Revision of a committed entry that a member is still applying. Only a renewal may show it.
     pub applying: i64,
+    /// Newest revision that a leader has shown as committed. A follower may be ahead of that.
+    pub at_leaders: i64,
     /// Highest acknowledged compaction.
     floor_acknowledged: i64,
     /// Highest requested compaction.
@@ -131,9 +135,17 @@ impl History {
             request: Some(request.clone()),
             state: State::Open,
             seen: self.seen,
+            at_leaders: self.at_leaders,
             floor: self.floor_acknowledged,
             made: None,
         });
+    }
+
+    /// Notes that a renewal has waited its time for entries that only a follower knows to be committed. Its revision must
+    /// still cover all that any leader had committed.
+    pub fn renewal_has_waited(&mut self, number: u32) {
+        let operation = &mut self.operations[number as usize];
+        operation.seen = operation.seen.min(operation.at_leaders);
     }
 
     /// Takes one or more further revisions that a member shows as committed.
