@@ -3,8 +3,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use kontiki_engine::base::LeaseId;
 use kontiki_engine::base::limits::RENEWAL_LAG_MAX;
+use kontiki_engine::base::{Instant, LeaseId};
 use kontiki_engine::shard::event::{
     Answer, Caller, ClientRequest, Event, LeaseResponse, Refusal, Request, Response, Ticket,
 };
@@ -36,6 +36,7 @@ pub(super) struct Asked {
     pub(super) is_lasting: bool,
     /// Time of the request.
     pub(super) at: Moment,
+    deadline: Instant,
     /// Lease that the request uses or revokes.
     lease: Option<LeaseId>,
 }
@@ -97,8 +98,20 @@ impl Cluster {
         kind: &'static str,
         must_succeed: bool,
     ) -> Verdict {
+        let request = self.begin_call(number, request, kind, must_succeed);
+        request.map_or(Ok(()), |request| self.submit(number, request))
+    }
+
+    /// Records a request, and returns it as its connection would submit it. `None` if the member accepts no calls.
+    pub(super) fn begin_call(
+        &mut self,
+        number: usize,
+        request: Request,
+        kind: &'static str,
+        must_succeed: bool,
+    ) -> Option<ClientRequest> {
         if !self.accepts_calls(number) {
-            return Ok(());
+            return None;
         }
         let operation = self.history.next_operation();
         self.history.asked(&request);
@@ -106,7 +119,14 @@ impl Cluster {
         self.statistics.operations += 1;
         self.line(number, What::Asked { operation, kind });
         let is_lasting = self.phase == Phase::Lasting;
+        let patience = if is_lasting {
+            lasting::PATIENCE
+        } else {
+            self.conditions.patience
+        };
+        let deadline = self.members[number].clock.read(self.now) + patience;
         let asked = Asked {
+            deadline,
             member: number,
             must_succeed,
             is_lasting,
@@ -114,26 +134,24 @@ impl Cluster {
             lease: lease_of(&request),
         };
         self.asked.insert(operation, asked);
-        let patience = if is_lasting {
-            lasting::PATIENCE
-        } else {
-            self.conditions.patience
-        };
-        let deadline = self.members[number].clock.read(self.now) + patience;
         let ticket = Ticket {
             core: 0,
             connection: 0,
             generation: 0,
             request: operation,
         };
-        let request = ClientRequest {
-            booked_bytes: None,
+        let may_book = matches!(request, Request::Write(_)) && operation.is_multiple_of(2);
+        Some(ClientRequest {
+            booked_bytes: may_book.then_some(0),
             interest: None,
             caller: Caller::Anonymous,
             ticket,
             deadline,
             request,
-        };
+        })
+    }
+
+    pub(super) fn submit(&mut self, number: usize, request: ClientRequest) -> Verdict {
         if self.members[number].paused_until > self.now {
             let life = self.members[number].life;
             let request = Next::Request(number, life, Box::new(request));
@@ -154,6 +172,22 @@ impl Cluster {
         }
         if answer.ticket.core == OPERATOR_CORE {
             return self.obeyed(number, answer);
+        }
+        if let Err(Refusal::NeedsRoom(size)) = answer.result {
+            self.statistics.bookings += 1;
+            let booked = ClientRequest {
+                booked_bytes: Some(size),
+                interest: None,
+                caller: Caller::Anonymous,
+                ticket: answer.ticket,
+                deadline: self.asked[&operation].deadline,
+                request: self.history.open_request(operation).clone(),
+            };
+            self.schedule.plan(
+                self.now,
+                Next::Request(number, self.members[number].life, Box::new(booked)),
+            );
+            return Ok(());
         }
         let Some(asked) = self.asked.remove(&operation) else {
             return Err(broken(
@@ -177,7 +211,8 @@ impl Cluster {
         if let Ok(response) = &answer.result {
             self.leases.answered(asked.at, revision, response);
         }
-        self.session_answered(number, operation, &answer.result)?;
+        self.session_answered(number, answer);
+        self.flood_answered(answer)?;
         // The leader's clock may be fast.
         if matches!(
             answer.result,

@@ -15,6 +15,7 @@ use kontiki_engine::shard::FirstState;
 use kontiki_engine::shard::event::{
     Answer, CheckpointRead, ClientRequest, Effects, Event, KnownMembers, LogRead,
 };
+use kontiki_engine::shard::peer_queue::Path;
 use kontiki_engine::wal::SegmentSequence;
 
 use super::Options;
@@ -30,9 +31,11 @@ use super::conditions::{Conditions, FaultKind};
 use super::dice::Dice;
 use super::disk::Tear;
 use super::estranged::Estranged;
+use super::floods::Flood;
 use super::hung::SlowCalm;
 use super::lasting::{Lasting, Step};
 use super::member::{Member, Process, member_id};
+use super::narrow::Pipes;
 use super::network::Network;
 use super::operator::Operator;
 use super::post::Delivery;
@@ -58,9 +61,15 @@ pub(super) enum Next {
     Prepared(usize, u32, SegmentSequence),
     Seal(usize, u32),
     Turn(usize, u32),
-    /// Messages that the member holds are due.
+    /// Writes or messages that the member holds are due.
     Release(usize, u32),
     Deliver(Box<Delivery>),
+    /// A narrow link from the first member to the second has sent a message.
+    Transmit(usize, usize, Path),
+    Flood(usize),
+    FloodOfCompares(usize),
+    /// The client of the last flood gives up.
+    Cancel(usize),
     /// The first member's connection to the second was closed and made anew.
     Disconnected(usize, usize),
     /// The same for a link that is down: a device between the members has closed the connection.
@@ -146,6 +155,8 @@ pub(super) struct Cluster {
     /// End of the random faults, once they have begun.
     pub(super) faults_until: Moment,
     pub(super) network: Network,
+    pub(super) pipes: Pipes,
+    pub(super) flood: Flood,
     pub(super) network_dice: Dice,
     /// Dice for broken connections and lasting faults.
     pub(super) link_dice: Dice,
@@ -228,6 +239,8 @@ impl Cluster {
             phase: Phase::Runbook,
             faults_until: Moment(0),
             network: Network::new(SIM_MEMBERS_MAX),
+            pipes: Pipes::new(),
+            flood: Flood::default(),
             network_dice: Dice::new(seed, 4),
             link_dice: Dice::new(seed, 12),
             replicas,
@@ -356,7 +369,7 @@ impl Cluster {
                 self.hand_in(member, Event::Continue)
             }
             Next::Release(member, life) if self.members[member].life == life => {
-                self.end_turn(member)
+                self.turn(member, None)
             }
             Next::Release(..) => Ok(()),
             Next::Deliver(delivery) => self.deliver(*delivery),
@@ -477,6 +490,13 @@ impl Cluster {
                 Ok(())
             }
             Next::CalmSlowOver => self.slow_calm_over(),
+            Next::Transmit(from, to, path) => {
+                self.transmit(from, to, path);
+                Ok(())
+            }
+            Next::Flood(member) => self.flood(member, false),
+            Next::FloodOfCompares(member) => self.flood(member, true),
+            Next::Cancel(member) => self.cancel_flood(member),
             Next::Burst => self.burst(),
             Next::V2 => self.ask_v2(),
             Next::Runbook(runbook) => self.follow_runbook(runbook),

@@ -5,11 +5,12 @@
 
 use std::time::Duration;
 
+use kontiki_engine::base::limits::LARGE_WRITE_BYTES;
 use kontiki_engine::base::{Feature, ShardId};
 use kontiki_engine::raft::Windows;
-use kontiki_engine::shard::Prefixes;
 use kontiki_engine::shard::checkpoints::CheckpointLimits;
 use kontiki_engine::shard::members::MembershipRules;
+use kontiki_engine::shard::{BulkLimits, Prefixes};
 use kontiki_engine::wal::Geometry;
 
 use super::dice::Dice;
@@ -66,6 +67,10 @@ pub enum FaultKind {
     Partition,
     /// Messages are lost, doubled, late and out of order for a while.
     Storm,
+    /// Links of a member are narrow for a while, and a client floods one end.
+    Narrow,
+    /// A client makes many large writes at once, and may cancel them.
+    Flood,
     /// A member starts with an empty directory.
     Wipe,
     /// Two members start, each with the other's directory.
@@ -98,6 +103,7 @@ const WEIGHTS: &[(FaultKind, u64)] = &[
     (FaultKind::Drift, 30),
     (FaultKind::Blackout, 2),
     (FaultKind::Stop, 4),
+    (FaultKind::Flood, 3),
     (FaultKind::Rot, 3),
     (FaultKind::CheckpointFailure, 1),
 ];
@@ -108,6 +114,7 @@ const PEER_WEIGHTS: &[(FaultKind, u64)] = &[
     (FaultKind::CutOff, 15),
     (FaultKind::Partition, 15),
     (FaultKind::Storm, 15),
+    (FaultKind::Narrow, 4),
     (FaultKind::Wipe, 1),
     (FaultKind::Swap, 1),
     (FaultKind::Copy, 1),
@@ -215,6 +222,8 @@ pub struct Conditions {
     pub runbook: Option<Runbook>,
     /// Setup of new members.
     pub setup: Setup,
+    /// Limits for large writes, mostly scaled down to the simulated values.
+    pub bulk: BulkLimits,
 }
 
 impl Conditions {
@@ -341,6 +350,10 @@ impl Conditions {
                 .then(|| dice.time(millis(500), millis(5_000))),
             runbook: None,
             setup: Setup::UPGRADED,
+            bulk: BulkLimits {
+                large_bytes: [256, 256, 2_048, LARGE_WRITE_BYTES][extra.place(4)],
+                ..BulkLimits::default()
+            },
         };
         if conditions.has_mixed_flags {
             // Long enough for other members to have a fraction of it.

@@ -37,6 +37,8 @@ pub(super) struct Cuts {
     cut: BTreeSet<(usize, usize)>,
     /// Links whose ordered path is stuck, as when large packets are dropped.
     stuck: BTreeSet<(usize, usize)>,
+    /// Whether entries wait for narrow links or hung syncs, so that no member is sure to get them.
+    pub(super) has_backlog: bool,
     stopped: Option<usize>,
     reaction: Reaction,
 }
@@ -88,7 +90,7 @@ impl Cuts {
                 .is_some_and(|stopped| [one, other].contains(&stopped))
         {
             Reach::Nothing
-        } else if has(&self.stuck) {
+        } else if has(&self.stuck) || self.has_backlog {
             Reach::Prompt
         } else {
             Reach::All

@@ -126,9 +126,9 @@ impl Cluster {
                 self.members[number].faults.read_fails = true;
                 self.line(number, What::ReadWillFail);
             }
-FaultKind::Stop => return self.terminate(number),
-FaultKind::Rot => return self.rot(number),
-FaultKind::CheckpointFailure => self.members[number].faults.checkpoint_fails = true,
+            FaultKind::Stop => return self.terminate(number),
+            FaultKind::Rot => return self.rot(number),
+            FaultKind::CheckpointFailure => self.members[number].faults.checkpoint_fails = true,
             FaultKind::Spoil => return self.spoil(number),
             FaultKind::LoseLog => return self.lose_log(number),
             FaultKind::SpoilCheckpoint => return self.spoil_checkpoint(number),
@@ -142,6 +142,14 @@ FaultKind::CheckpointFailure => self.members[number].faults.checkpoint_fails = t
                     let tear = self.tear();
                     self.crash(number, Some(tear));
                 }
+            }
+            FaultKind::Flood => self.plan_in(Duration::ZERO, Next::Flood(number)),
+            FaultKind::Narrow => {
+                let span = self.dice.around(self.conditions.network_fault_max / 2);
+                let mut ends = self.narrow(number, self.now.after(span).min(self.faults_until));
+                ends.push(number);
+                let flooded = ends[self.dice.place(ends.len())];
+                self.plan_in(Duration::ZERO, Next::Flood(flooded));
             }
             FaultKind::Reset => return self.reset(number),
             FaultKind::CutOff => {
@@ -162,7 +170,7 @@ FaultKind::CheckpointFailure => self.members[number].faults.checkpoint_fails = t
             FaultKind::Swap => return self.swap(number),
             FaultKind::Copy => return self.copy(number),
             FaultKind::Membership => return self.order_changes(),
-            FaultKind::Transfer => return self.order_transfer(),
+            FaultKind::Transfer => return self.order_transfer(&[]),
             FaultKind::Kill
             | FaultKind::Wipe
             | FaultKind::TrapKill

@@ -61,7 +61,7 @@ impl Cluster {
         self.disturb(number);
     }
 
-    fn hang_until(&mut self, number: usize, until: Moment) {
+    pub(super) fn hang_until(&mut self, number: usize, until: Moment) {
         let reads = self.dice.below(2) == 0;
         let faults = &mut self.members[number].faults;
         faults.hangs_until = until;

@@ -3,12 +3,17 @@
 //! This phase follows the calm, so it begins with whole members and a leader. Either links stay cut, or the leader's
 //! connections break again and again. A member is *connected* if it has a two-way link to a leader that has such links
 //! to a majority. Nothing is relayed through third members.
+//!
+//! A *backlog* comes first: clients flood the members while links are narrow, or while the syncs of all followers hang.
+//! Behind narrow links, one follower's syncs may hang during a hand-over. Requests may fail then, but no session may
+//! end.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kontiki_engine::base::Term;
 use kontiki_engine::raft::{Raft, majority_size};
+use kontiki_engine::shard::BulkLimits;
 
 use super::checker::{Promise, Verdict, broken};
 use super::clients::{Asked, CALM_GRACE};
@@ -23,6 +28,13 @@ pub(super) const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// Time before the faults, in which sessions get their leases.
 const PRELUDE: Duration = Duration::from_secs(1);
 const FAULTS_FOR: Duration = Duration::from_secs(20);
+const SESSION_TTL: Duration = Duration::from_secs(10);
+const BACKLOG_FOR: Duration = Duration::from_secs(10);
+/// Shorter than [`PATIENCE`], so that a renewal cannot wait for the deadlines of writes.
+const BACKLOG_SESSION_TTL: Duration = Duration::from_secs(5);
+/// Limit of a follower's forwards in a backlog, so that floods exceed it.
+const BACKLOG_FORWARDED_BYTES_MAX: u64 = 10_000;
+const BACKLOG_FLOODS: u32 = 5;
 /// Election timeouts that the phase may spend without a leader, in total, while a member could be elected.
 const LEADERLESS_TIMEOUTS_MAX: u32 = 6;
 /// Most leaders after the first. Faults that stay need one, and each higher priority may add two.
@@ -33,6 +45,9 @@ const INTACT_MIN: Duration = Duration::from_secs(1);
 /// Steps of the phase.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Step {
+    Backlog,
+    /// Leadership moves to another member than these.
+    HandOver([usize; 2]),
     Strike,
     Break,
     Look,
@@ -42,6 +57,8 @@ pub(super) enum Step {
 /// State of the phase.
 #[derive(Debug, Default)]
 pub(super) struct Lasting {
+    /// Whether the backlog is over.
+    had_backlog: bool,
     voters: Vec<usize>,
     cuts: Cuts,
     /// Term of the last leader with a majority, and the number of such terms.
@@ -64,14 +81,75 @@ impl Cluster {
         };
         self.phase = Phase::Lasting;
         self.lasting.voters = voters;
-        self.plan_in(PRELUDE, Next::Lasting(Step::Strike));
-        self.plan_in(PRELUDE + FAULTS_FOR, Next::Lasting(Step::Over));
-        self.open_sessions()
+        let (first, span, ttl) = match self.lasting.had_backlog {
+            false => (Step::Backlog, BACKLOG_FOR, BACKLOG_SESSION_TTL),
+            true => (Step::Strike, FAULTS_FOR, SESSION_TTL),
+        };
+        self.plan_in(PRELUDE, Next::Lasting(first));
+        self.plan_in(PRELUDE + span, Next::Lasting(Step::Over));
+        self.open_sessions(ttl)
+    }
+
+    fn begin_backlog(&mut self) {
+        self.line(0, What::Says("a backlog begins"));
+        self.statistics.lasting_backlogs += 1;
+        self.lasting.cuts.has_backlog = true;
+        let leader = self.majority_leader().unwrap_or(self.lasting.voters[0]);
+        let until = self.now.after(BACKLOG_FOR);
+        let mut flooded = self.peers(leader);
+        let mut kind: fn(usize) -> Next = Next::Flood;
+        match self.link_dice.below(3) {
+            0 => {
+                flooded
+                    .iter()
+                    .for_each(|&peer| self.hang_until(peer, until));
+                flooded.push(leader);
+            }
+            1 => {
+                self.limit_forwards(BACKLOG_FORWARDED_BYTES_MAX);
+                flooded = self.narrow(leader, until);
+                flooded.push(leader);
+            }
+            _ => {
+                kind = Next::FloodOfCompares;
+                flooded = vec![flooded[self.link_dice.place(flooded.len())]];
+                for peer in self.peers(flooded[0]) {
+                    self.narrow_link(peer, flooded[0], until);
+                }
+                self.hang_until(flooded[0], self.now.after(BACKLOG_FOR / 2));
+                let after = self.link_dice.time(BACKLOG_FOR / 5, BACKLOG_FOR / 2);
+                self.plan_in(after, Next::Lasting(Step::HandOver([leader, flooded[0]])));
+            }
+        }
+        for flood in 0..BACKLOG_FLOODS {
+            let number = flooded[self.link_dice.place(flooded.len())];
+            self.plan_in(flood * BACKLOG_FOR / 2 / BACKLOG_FLOODS, kind(number));
+        }
+    }
+
+    fn limit_forwards(&mut self, forwarded_bytes_max: u64) {
+        for process in self
+            .members
+            .iter_mut()
+            .flat_map(|member| &mut member.process)
+        {
+            process.shard.set_bulk_limits(BulkLimits {
+                forwarded_bytes_max,
+                ..self.conditions.bulk
+            });
+        }
     }
 
     pub(super) fn step_lasting(&mut self, step: Step) -> Verdict {
         match step {
             _ if self.phase != Phase::Lasting => {}
+            Step::Backlog => {
+                self.begin_backlog();
+                return self.look_at_links();
+            }
+            Step::HandOver(not_to) => {
+                self.order_transfer(&not_to);
+            }
             Step::Strike => {
                 self.line(0, What::Says("lasting faults begin"));
                 if self.link_dice.below(4) == 0 {
@@ -93,8 +171,17 @@ impl Cluster {
                 self.phase = Phase::Calm { since: self.now };
                 self.line(0, What::Calm);
                 let cuts = std::mem::take(&mut self.lasting.cuts);
-                self.end_cuts(&cuts);
-                self.plan_end(CALM_GRACE);
+                if cuts.has_backlog {
+                    self.limit_forwards(self.conditions.bulk.forwarded_bytes_max);
+                    self.lasting = Lasting {
+                        had_backlog: true,
+                        ..Lasting::default()
+                    };
+                    self.plan_in(PATIENCE, Next::CalmOver);
+                } else {
+                    self.end_cuts(&cuts);
+                    self.plan_end(CALM_GRACE);
+                }
             }
         }
         Ok(())
@@ -118,7 +205,7 @@ impl Cluster {
             return self.look_without_leader();
         };
         let raft = self.raft(leader).expect("a leader runs");
-        let (term, has_committed) = (raft.term(), raft.has_committed_in_term());
+        let term = raft.term();
         if std::mem::replace(&mut self.lasting.term, term) != term {
             self.lasting.terms += 1;
         }
@@ -132,10 +219,6 @@ impl Cluster {
             ));
         }
         let commits = self.has_majority(|voter| self.reach(leader, voter) == Reach::All);
-        // A silent voter may have committed by a durable notice. Only a commit lets the leader pass that.
-        let mut voters = self.lasting.voters.iter();
-        let confirms =
-            has_committed && voters.all(|&voter| self.reach(leader, voter) >= Reach::Prompt);
         for number in self.serving() {
             let reach = self.reach(leader, number);
             if commits && reach == Reach::All {
@@ -143,8 +226,7 @@ impl Cluster {
             } else {
                 self.lasting.connected.remove(&number);
             }
-            let can_renew = commits || confirms && !self.renewal_needs_entry(leader, number);
-            self.look_at_session(number, reach >= Reach::Prompt && can_renew)?;
+            self.look_at_session((leader, number), reach >= Reach::Prompt, commits)?;
         }
         Ok(())
     }
@@ -188,7 +270,10 @@ impl Cluster {
     fn may_win(&self, candidate: usize) -> bool {
         let last = |number| self.raft(number).map(|raft| raft.log().last());
         self.has_majority(|voter| {
-            self.reach(candidate, voter) == Reach::All && last(voter) <= last(candidate)
+            let syncs = |number: usize| !self.members[number].is_hung(self.now);
+            let is_linked =
+                self.lasting.cuts.has_backlog || self.reach(candidate, voter) == Reach::All;
+            is_linked && syncs(candidate) && syncs(voter) && last(voter) <= last(candidate)
         })
     }
 

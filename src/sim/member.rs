@@ -584,7 +584,8 @@ impl Member {
         }
         let appender = Appender::resume(self.disk.geometry(), self.log_identity(), recovered);
         let flags = Flags::of(&self.conditions, seed);
-        let shard = Shard::new(self.settings(flags, seed, planted), appender, replayed);
+        let mut shard = Shard::new(self.settings(flags, seed, planted), appender, replayed);
+        shard.set_bulk_limits(self.conditions.bulk);
         let keyspace = shard.keyspace();
         let applied = keyspace.applied_index();
         let watched = Watched {

@@ -310,8 +310,9 @@ impl Cluster {
     }
 
     /// Moves the leader. Returns whether a leader could be asked.
-    pub(super) fn order_transfer(&mut self) -> bool {
-        let group = self.group.newest().to_vec();
+    pub(super) fn order_transfer(&mut self, not_to: &[usize]) -> bool {
+        let mut group = self.group.newest().to_vec();
+        group.retain(|member| !not_to.contains(&member_number(member.id)));
         let Some(leader) = self.leader() else {
             return false;
         };

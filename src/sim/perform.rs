@@ -26,6 +26,11 @@ const DIRECTORIES_COMPARED_EVERY: u64 = 64;
 
 impl Cluster {
     pub(super) fn hand_in(&mut self, number: usize, event: Event<'_>) -> Verdict {
+        self.turn(number, Some(event))
+    }
+
+    /// Runs a turn of a member with one event, or for a timer of its shard.
+    pub(super) fn turn(&mut self, number: usize, event: Option<Event<'_>>) -> Verdict {
         self.turns_of_moment += 1;
         assert!(
             self.turns_of_moment < TURNS_PER_MOMENT_MAX,
@@ -35,24 +40,51 @@ impl Cluster {
         let Some(process) = &mut member.process else {
             return Ok(());
         };
-        self.statistics.sent.insert(&event);
-        let now = member.clock.read(self.now);
-        let mut steps = Steps::new(self.conditions.turn_steps);
+        let (now, life) = (member.clock.read(self.now), member.life);
         process.hub.begin_turn(&process.shard);
-        process
-            .shard
-            .handle(event, now, &mut steps, &mut self.effects);
-        self.note(number);
-        self.observe(number)?;
-        self.observe_v2(number)?;
+        process.shard.begin_turn(now);
+        if let Some(event) = event {
+            // Other forwards of this moment share the next event.
+            let Some(event) = process.shard.queue_forward(event, now) else {
+                self.schedule.plan(self.now, Next::Turn(number, life));
+                return Ok(());
+            };
+            self.handle(number, event)?;
+        }
+        if self
+            .process(number, life)
+            .is_some_and(|process| process.shard.release_writes(now).is_some())
+        {
+            self.statistics.write_rounds += 1;
+            self.perform(number)?;
+            self.handle(number, Event::Continue)?;
+        }
         self.end_turn(number)?;
         self.feed_watches(number);
         self.plan_more(number);
         Ok(())
     }
 
+    fn handle(&mut self, number: usize, event: Event<'_>) -> Verdict {
+        let member = &mut self.members[number];
+        let Some(process) = &mut member.process else {
+            return Ok(());
+        };
+        self.statistics.sent.insert(&event);
+        let mut steps = Steps::new(self.conditions.turn_steps);
+        process.shard.handle(
+            event,
+            member.clock.read(self.now),
+            &mut steps,
+            &mut self.effects,
+        );
+        self.note(number);
+        self.observe(number)?;
+        self.observe_v2(number)
+    }
+
     /// Ends a member's turn, performs its effects, and plans the release of the messages that it holds.
-    pub(super) fn end_turn(&mut self, number: usize) -> Verdict {
+    fn end_turn(&mut self, number: usize) -> Verdict {
         let member = &mut self.members[number];
         let Some(process) = &mut member.process else {
             return Ok(());
@@ -64,7 +96,7 @@ impl Cluster {
                 .after(member.clock.true_time(due.since(local)) + TICK_LATE);
             if process.release_planned <= self.now || at < process.release_planned {
                 process.release_planned = at;
-                self.statistics.appends_held += 1;
+                self.statistics.appends_held += u64::from(process.shard.queued_write_count() == 0);
                 self.schedule.plan(at, Next::Release(number, member.life));
             }
         }

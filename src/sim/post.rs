@@ -6,9 +6,8 @@
 use kontiki_engine::base::planted::Defect;
 use kontiki_engine::base::{Incarnation, Term};
 use kontiki_engine::raft::{Body, Message};
-use kontiki_engine::shard::event::{
-    Event, Greeting, LeaseRequest, LeaseResponse, PeerMessage, Rejection, Response, WriteRequest,
-};
+use kontiki_engine::shard::event::{Event, Greeting, PeerMessage, Refusal, Rejection};
+use kontiki_engine::shard::peer_queue;
 
 use super::checker::Verdict;
 use super::cluster::{Cluster, Next};
@@ -25,6 +24,7 @@ pub(super) struct Delivery {
     life: u32,
     /// Life of the sender.
     sender_life: u32,
+    path: Path,
     greeting: Greeting,
     /// Whether this is the refusal of a greeting, not a message.
     is_refusal: bool,
@@ -32,10 +32,27 @@ pub(super) struct Delivery {
 }
 
 impl Cluster {
-    pub(super) fn send(&mut self, from: usize, to: usize, message: PeerMessage) {
+    /// Hands a message to the network.
+    pub(super) fn post(
+        &mut self,
+        from: usize,
+        to: usize,
+        path: peer_queue::Path,
+        message: PeerMessage,
+    ) {
         let (what, term) = kind_of_message(&message);
         self.line(from, What::Sends { to, what, term });
-        let path = path_of(&message);
+        self.statistics.local_responses += u64::from(matches!(
+            message,
+            PeerMessage::Forwarded {
+                result: Err(Refusal::RespondLocally),
+                ..
+            }
+        ));
+        let path = match path {
+            peer_queue::Path::Prompt => Path::Prompt,
+            peer_queue::Path::Ordered | peer_queue::Path::Bulk => Path::Ordered,
+        };
         let fate = self
             .network
             .fate(Link { from, to, path }, self.now, &mut self.network_dice);
@@ -55,6 +72,7 @@ impl Cluster {
                 to,
                 life,
                 sender_life,
+                path,
                 greeting,
                 is_refusal: false,
                 message,
@@ -77,11 +95,11 @@ impl Cluster {
             to,
             life,
             sender_life,
+            path,
             greeting,
             is_refusal,
             mut message,
         } = delivery;
-        let path = path_of(&message);
         if !self.network.delivers(Link { from, to, path }, self.now)
             || self.process(to, life).is_none()
         {
@@ -158,33 +176,13 @@ impl Cluster {
             sender_life: self.members[number].life,
             greeting: self.greeting(number),
             is_refusal: true,
+            path: link.path,
             message: PeerMessage::Raft {
                 message,
                 records: Vec::new(),
             },
         };
         self.schedule.plan(at, Next::Deliver(Box::new(refusal)));
-    }
-}
-
-/// Returns the path on which the server's transport sends a message.
-fn path_of(message: &PeerMessage) -> Path {
-    match message {
-        PeerMessage::Raft { message, .. } => match message.body {
-            Body::Append(_) | Body::AppendResponse(_) | Body::DurableNotice(_) => Path::Ordered,
-            _ => Path::Prompt,
-        },
-        PeerMessage::Late
-        | PeerMessage::Priority(_)
-        | PeerMessage::Forward {
-            body: WriteRequest::Lease(LeaseRequest::KeepAlive(_)),
-            ..
-        }
-        | PeerMessage::Forwarded {
-            result: Ok(Response::Lease(LeaseResponse::KeptAlive(_))),
-            ..
-        } => Path::Prompt,
-        _ => Path::Ordered,
     }
 }
 

@@ -82,6 +82,16 @@ statistics! {
     truncations,
     /// Times that a leader held appends back.
     appends_held,
+    /// Rounds of writes that a leader held and then released.
+    write_rounds,
+    /// Pending puts that their clients cancelled.
+    cancelled,
+    /// Writes that came back for the memory of their responses.
+    bookings,
+    /// Responses without an entry that a leader left to a follower.
+    local_responses,
+    /// Messages that the queue of a narrow link dropped.
+    messages_without_room,
     /// Notices that let a follower commit by itself.
     durable_notices,
     /// Torn tails that were cut at a start.
@@ -132,6 +142,8 @@ statistics! {
     calm_slow,
     /// Phases in which links stayed cut, and in which connections kept breaking.
     lasting_cuts,
+    /// Phases of narrow links or hung syncs.
+    lasting_backlogs,
     lasting_breaks,
     /// Requests that had to succeed in those phases.
     connected_requests,

@@ -1,20 +1,22 @@
-//! Sessions during lasting faults: at each member, a client keeps one lease alive.
+//! Sessions during lasting faults: at each member, a client keeps one lease alive through the product's own stream.
 //!
-//! As on a stream, the next renewal leaves only after the response to the last. A session is lost when its lease has
-//! ended, or when no renewal has succeeded for the lease's time. That must not happen at a connected member.
+//! A lease must not end while its renewals can reach the leader, even if nothing commits. And unless the leader has to
+//! commit an entry first, a renewal must succeed within the lease's time, because etcd's Go client gives up then.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kontiki_engine::base::LeaseId;
-use kontiki_engine::shard::event::{LeaseRequest, LeaseResponse, Refusal, Request, Response};
+use kontiki_engine::base::planted::Defect;
+use kontiki_engine::shard::event::{Answer, LeaseRequest, LeaseResponse, Response};
+use kontiki_engine::shard::renewal_stream::RenewalStream;
 
 use super::checker::{Promise, Verdict, broken};
+use super::clock::Moment;
 use super::cluster::{Cluster, Next, Phase};
 use super::lasting::LOOK_INTERVAL;
 
-const TTL: Duration = Duration::from_secs(10);
-/// Pause after an error. It is that of etcd's Go client, like the renewal after a third of the lease's time.
+/// Time between two renewals until one succeeds. It is that of the Go client, like the pause of a third of the TTL then.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Sessions, by member.
@@ -22,120 +24,132 @@ pub(super) type Sessions = BTreeMap<usize, Session>;
 
 #[derive(Debug, Default)]
 pub(super) struct Session {
-    /// Number of the pending request.
-    operation: u32,
-    /// Time that the member has been connected since the last renewal.
+    lease: LeaseId,
+    ttl: Duration,
+    is_granted: bool,
+    stream: RenewalStream,
+    /// Time of the next renewal.
+    due: Moment,
+    /// Time for which the leader has owed a response since the last one.
     unrenewed: Duration,
-    /// Whether a leader could not be reached from the member since the last renewal.
-    was_cut_off: bool,
+    /// Time until which the lease may end, because renewals could not reach the leader.
+    excused_until: Moment,
 }
 
 impl Cluster {
-    pub(super) fn open_sessions(&mut self) -> Verdict {
+    pub(super) fn open_sessions(&mut self, ttl: Duration) -> Verdict {
+        self.sessions.clear();
         for number in self.serving() {
+            // Other clients use positive ids, and small negative ones.
+            let lease = LeaseId(i64::from(i32::MIN) - i64::from(self.history.next_operation()));
+            self.sessions.insert(
+                number,
+                Session {
+                    lease,
+                    ttl,
+                    ..Session::default()
+                },
+            );
             let grant = LeaseRequest::Grant {
-                id: lease_at(number),
-                ttl_seconds: TTL.as_secs().cast_signed(),
+                id: lease,
+                ttl_seconds: ttl.as_secs().cast_signed(),
             };
-            self.ask_for_session(number, grant, "open a session")?;
+            self.ask(number, grant.into(), "open a session", false)?;
         }
         Ok(())
     }
 
     pub(super) fn renew_session(&mut self, number: usize) -> Verdict {
-        if self.phase != Phase::Lasting {
-            return Ok(());
-        }
-        let renewal = LeaseRequest::KeepAlive(vec![lease_at(number)]);
-        self.ask_for_session(number, renewal, "renew a session")
-    }
-
-    fn ask_for_session(
-        &mut self,
-        number: usize,
-        request: LeaseRequest,
-        kind: &'static str,
-    ) -> Verdict {
-        self.sessions.entry(number).or_default().operation = self.history.next_operation();
-        // A stopped member takes no request, so the number goes to another one.
-        if self.members[number].process.is_none() {
+        if self.phase != Phase::Lasting || !self.accepts_calls(number) {
             self.sessions.remove(&number);
         }
-        self.ask(number, Request::from(request), kind, false)
+        let session = self.sessions.get_mut(&number);
+        let Some(session) = session.filter(|session| session.due == self.now) else {
+            return Ok(());
+        };
+        session.due = self.now.after(RETRY_PAUSE);
+        self.schedule.plan(session.due, Next::Renew(number));
+        assert!(session.stream.push(session.lease), "a session is short");
+        if self.options.planted.has(Defect::RenewalHeldByStream) && session.stream.is_asking() {
+            return Ok(());
+        }
+        match session.stream.next_request(self.history.next_operation()) {
+            Some(leases) => self.ask(
+                number,
+                LeaseRequest::KeepAlive(leases).into(),
+                "renew a session",
+                false,
+            ),
+            None => Ok(()),
+        }
     }
 
     /// Takes a member's response, if it is one to its session.
-    pub(super) fn session_answered(
-        &mut self,
-        number: usize,
-        operation: u32,
-        result: &Result<Response, Refusal>,
-    ) -> Verdict {
-        let session = self.sessions.get_mut(&number);
-        let Some(session) = session.filter(|session| session.operation == operation) else {
-            return Ok(());
-        };
-        let pause = match result {
-            Ok(Response::Lease(LeaseResponse::KeptAlive(leases))) if leases[0].1 == 0 => {
-                return self.lose_session(number, "its lease has ended");
-            }
-            Ok(_) => {
-                *session = Session {
-                    operation,
-                    ..Session::default()
-                };
-                self.statistics.session_renewals += 1;
-                // The first pause is random, so that faults meet sessions at any point of their period.
-                match result {
-                    Ok(Response::Lease(LeaseResponse::Granted { .. })) => {
-                        self.link_dice.around(TTL / 6)
-                    }
-                    _ => TTL / 3,
-                }
-            }
-            Err(_) => RETRY_PAUSE,
-        };
-        self.plan_in(pause, Next::Renew(number));
-        Ok(())
-    }
-
-    /// Returns whether the leader has to commit an entry before it responds to a renewal: that of the lease's checkpoint.
-    pub(super) fn renewal_needs_entry(&self, leader: usize, number: usize) -> bool {
-        self.members[leader]
-            .process
-            .as_ref()
-            .is_some_and(|process| {
-                let lease = process.shard.keyspace().lease(lease_at(number));
-                lease.is_some_and(|lease| lease.logged() > process.shard.raft().commit())
-            })
-    }
-
-    /// Notes whether a member's renewals can reach the present leader.
-    pub(super) fn look_at_session(&mut self, number: usize, is_connected: bool) -> Verdict {
+    pub(super) fn session_answered(&mut self, number: usize, answer: &Answer) {
         let Some(session) = self.sessions.get_mut(&number) else {
-            return Ok(());
+            return;
         };
-        session.was_cut_off |= !is_connected;
-        session.unrenewed += LOOK_INTERVAL * u32::from(is_connected);
-        if session.unrenewed > TTL {
-            return self.lose_session(number, "no renewal has succeeded in time");
+        let mut pause = None;
+        if matches!(answer.result, Ok(Response::Lease(LeaseResponse::Granted { id, .. })) if id == session.lease)
+        {
+            session.is_granted = true;
+            // Faults meet sessions at any point of their period.
+            pause = Some(self.link_dice.around(session.ttl / 6));
         }
-        Ok(())
+        session.stream.answered(answer.clone());
+        while let Some(response) = session.stream.next_response() {
+            match response.result {
+                Ok(Response::Lease(LeaseResponse::KeptAlive(leases))) if leases[0].1 > 0 => {
+                    pause = Some(session.ttl / 3)
+                }
+                _ => session.stream = RenewalStream::default(),
+            }
+        }
+        if let Some(pause) = pause {
+            self.statistics.session_renewals += 1;
+            session.excused_until = Moment(0);
+            (session.unrenewed, session.due) = (Duration::ZERO, self.now.after(pause));
+            self.schedule.plan(session.due, Next::Renew(number));
+        }
     }
 
-    fn lose_session(&mut self, number: usize, why: &str) -> Verdict {
-        let session = self.sessions.remove(&number);
-        if session.is_some_and(|session| session.was_cut_off && session.unrenewed <= TTL) {
+    /// Checks the session at a member. `is_heard` is whether it reaches the leader, `commits` whether that can commit.
+    pub(super) fn look_at_session(
+        &mut self,
+        (leader, number): (usize, usize),
+        is_heard: bool,
+        commits: bool,
+    ) -> Verdict {
+        let (Some(session), Some(leader)) = (
+            self.sessions.get_mut(&number),
+            &self.members[leader].process,
+        ) else {
             return Ok(());
+        };
+        let (raft, lease) = (
+            leader.shard.raft(),
+            leader.shard.keyspace().lease(session.lease),
+        );
+        let needs_entry = !raft.has_committed_in_term()
+            || !session.is_granted
+            || lease.is_some_and(|lease| lease.logged() > raft.commit());
+        if !is_heard {
+            session.excused_until = self.now.after(session.ttl);
+        } else if commits || !needs_entry {
+            session.unrenewed += LOOK_INTERVAL;
         }
+        let why = match lease {
+            None if self.now <= session.excused_until => {
+                self.sessions.remove(&number);
+                return Ok(());
+            }
+            None if session.is_granted => "its lease has ended",
+            _ if session.unrenewed > session.ttl => "no renewal has succeeded in time",
+            _ => return Ok(()),
+        };
         Err(broken(
             Promise::SessionKept,
             format_args!("the session at connected member {number} is lost: {why}"),
         ))
     }
-}
-
-/// Returns the lease of the session at a member. Other clients use only positive ids, and -1.
-fn lease_at(number: usize) -> LeaseId {
-    LeaseId(-2 - number as i64)
 }

@@ -38,6 +38,10 @@ pub enum What {
         level: u8,
     },
     StartFailed(StartFailure),
+    Narrow {
+        to: usize,
+        bytes_per_second: u64,
+    },
     TornTail {
         segment: u64,
         offset: u64,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kontiki_engine::base::{Feature, FeatureLevel};
 use kontiki_engine::raft::Body;
-use kontiki_engine::shard::event::PeerMessage;
+use kontiki_engine::shard::event::{PeerMessage, Refusal};
 
 use super::checker::{Promise, Verdict, broken};
 use super::clock::Moment;
@@ -156,6 +156,10 @@ impl Cluster {
             }
             PeerMessage::Forward { term: Some(_), .. } => Feature::WriteOrigin,
             PeerMessage::ForwardsOverdue(_) => Feature::OverdueForwards,
+            PeerMessage::Forwarded {
+                result: Err(Refusal::RespondLocally),
+                ..
+            } => Feature::LocalResponses,
             PeerMessage::Late => Feature::LateFollowers,
             PeerMessage::Priority(_) => Feature::Priorities,
             _ => return Ok(()),

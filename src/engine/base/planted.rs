@@ -124,6 +124,18 @@ pub enum Defect {
     ForwardNotResent,
     /// A leader accepts a late forward although it has told the follower to send the write again.
     ResentForwardAppliedTwice,
+    /// A write whose response had no room on the link is answered, and also stays a sent forward.
+    LostResponseOwnedTwice,
+    /// A stream holds its renewals until it has the response to the last.
+    RenewalHeldByStream,
+    /// The response to a renewal waits without limit for entries that a follower may have committed.
+    RenewalAwaitsOtherEntries,
+    /// A follower holds a renewal behind the writes that it cannot forward yet.
+    RenewalBehindForwards,
+    /// A large write keeps its turn after its client has cancelled it.
+    CancelledWriteKept,
+    /// A follower builds the response to a failed compare at its newest revision.
+    ResponseBuiltAtNewest,
 }
 
 impl Defect {
@@ -192,6 +204,12 @@ impl Defect {
         Defect::RankRefusedForEver,
         Defect::ForwardNotResent,
         Defect::ResentForwardAppliedTwice,
+        Defect::LostResponseOwnedTwice,
+        Defect::RenewalHeldByStream,
+        Defect::RenewalAwaitsOtherEntries,
+        Defect::RenewalBehindForwards,
+        Defect::CancelledWriteKept,
+        Defect::ResponseBuiltAtNewest,
     ];
 }
 

@@ -141,6 +141,11 @@ impl History {
         });
     }
 
+    pub(crate) fn open_request(&self, number: u32) -> &Request {
+        let request = self.operations[number as usize].request.as_ref();
+        request.expect("kept until it is answered")
+    }
+
     /// Notes that a renewal has waited its time for entries that only a follower knows to be committed. Its revision must
     /// still cover all that any leader had committed.
     pub fn renewal_has_waited(&mut self, number: u32) {

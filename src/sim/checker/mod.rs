@@ -65,6 +65,8 @@ pub enum Promise {
     KnownLevel,
     /// The stored values stay within the quota and the memory budget.
     WithinLimit,
+    /// A write that was cancelled at the leader does not follow its client's next write.
+    CancelKept,
     /// When the faults end, the cluster serves and its members agree. Under lasting faults, connected members serve.
     Liveness,
     /// The product's own assertions hold.

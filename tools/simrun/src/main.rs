@@ -74,13 +74,23 @@ type Count = fn(&Statistics) -> u64;
 
 /// So much must happen in a hundred seeds of at least three members and ten minutes each: fewer, and the seeds are not worth
 /// what they seem to be.
-const MINIMUMS_PER_100_SEEDS: [(&str, u64, Count); 28] = [
+const MINIMUMS_PER_100_SEEDS: [(&str, u64, Count); 34] = [
     ("runbooks", 12, |all| all.runbooks),
     ("changes of users and roles", 5_000, |all| all.auth_changes),
     ("graceful stops", 500, |all| all.stops),
     ("upgraded members", 25, |all| all.upgrades),
     ("requests to disarm", 100, |all| all.disarms),
     ("findings of scrubs", 100, |all| all.scrub_findings),
+    ("write rounds", 10_000, |all| all.write_rounds),
+    ("cancelled puts", 1_000, |all| all.cancelled),
+    ("bookings of responses", 1_000, |all| all.bookings),
+    ("responses built by followers", 1_000, |all| {
+        all.local_responses
+    }),
+    ("messages without room", 100, |all| {
+        all.messages_without_room
+    }),
+    ("phases of backlogs", 30, |all| all.lasting_backlogs),
     ("held appends", 10_000, |all| all.appends_held),
     ("crashes", 10_000, |all| all.crashes),
     ("leader changes", 8_000, |all| all.leader_changes),

@@ -18,7 +18,12 @@ pub(crate) fn members(defect: Defect) -> usize {
 /// Returns the simulated minutes of random faults. Runbooks and lasting faults need none.
 pub(crate) fn minutes(defect: Defect) -> u64 {
     match defect {
-        Defect::RankRefusedForEver | Defect::ForwardNotResent => 0,
+        Defect::RankRefusedForEver
+        | Defect::ForwardNotResent
+        | Defect::LostResponseOwnedTwice
+        | Defect::RenewalHeldByStream
+        | Defect::RenewalAwaitsOtherEntries
+        | Defect::RenewalBehindForwards => 0,
         _ if runbook(defect).is_some() => 0,
         _ => 2,
     }
@@ -27,6 +32,14 @@ pub(crate) fn minutes(defect: Defect) -> u64 {
 /// Returns whether a seed with these conditions is worth a run.
 pub(crate) fn suits(defect: Defect, conditions: &Conditions) -> bool {
     match defect {
+        // A follower must fall behind, and then catch up from the log in one turn.
+        Defect::LostResponseOwnedTwice => {
+            conditions.windows.inflight_frames_max < 10
+                && conditions.windows.append_bytes_max > 1
+                && conditions.turn_steps > 1_000
+                && conditions.checkpoints.log_bytes_max > 2_000_000
+        }
+        Defect::RenewalHeldByStream => conditions.lease_checkpoint_interval.is_some(),
         Defect::LeaseTooLong => conditions.wants_lease_reads,
         Defect::LeaseByOwnFlag => conditions.wants_lease_reads && conditions.has_mixed_flags,
         _ => runbook(defect).is_none_or(|runbook| conditions.runbook == Some(runbook)),

@@ -15,9 +15,10 @@ use super::size::returned_bytes;
 use crate::base::Instant;
 use crate::base::fair_queue::{FairQueue, size_class};
 use crate::base::limits::{
-    LARGE_WRITE_BYTES, PEER_CLIENT_QUEUED_BYTES_MAX, SHARD_MEMBERS_WRITES_BYTES_MAX,
-    WRITE_RESPONSE_BYTES_MAX,
+    LARGE_WRITE_BYTES, PEER_CLIENT_QUEUED_BYTES_MAX, SHARD_FORWARDED_BYTES_MAX,
+    SHARD_MEMBERS_WRITES_BYTES_MAX, WRITE_RESPONSE_BYTES_MAX,
 };
+use crate::base::planted::Defect;
 use crate::shard::Shard;
 use crate::shard::event::{Answer, ClientRequest, Refusal, Request, Ticket};
 
@@ -58,6 +59,8 @@ pub struct BulkLimits {
     pub large_bytes: u64,
     /// Limit of the waiting writes. The memory budget does not count those of closed connections.
     pub waiting_bytes_max: u64,
+    /// Limit of all writes in flight to the leader.
+    pub forwarded_bytes_max: u64,
 }
 
 impl Default for BulkLimits {
@@ -65,6 +68,7 @@ impl Default for BulkLimits {
         BulkLimits {
             large_bytes: LARGE_WRITE_BYTES,
             waiting_bytes_max: SHARD_MEMBERS_WRITES_BYTES_MAX,
+            forwarded_bytes_max: SHARD_FORWARDED_BYTES_MAX,
         }
     }
 }
@@ -187,9 +191,10 @@ impl BulkWrites {
 }
 
 impl Shard {
-    /// Sets the limits, before the first request.
+    /// Sets the limits for further writes.
     pub fn set_bulk_limits(&mut self, limits: BulkLimits) {
         self.requests.bulk.limits = limits;
+        self.requests.forwards.in_flight_bytes_max = limits.forwarded_bytes_max;
     }
 
     /// Takes a request of a client, or lets it wait for its turn.
@@ -219,7 +224,7 @@ impl Shard {
         while (takes_all || self.requests.bulk.is_due())
             && let Some(request) = self.requests.bulk.pop(now)
         {
-            if request.is_abandoned(now) {
+            if request.is_abandoned(now) && !self.settings.planted.has(Defect::CancelledWriteKept) {
                 self.refuse(Origin::Client(request.ticket), Refusal::TimedOut);
             } else {
                 self.take_from_client(request);

@@ -73,6 +73,7 @@ pub(crate) struct Forwards {
     remembered: Load,
     /// Load in flight to each member: bounded below what the connection holds, so that nothing is lost for its size.
     in_flight: BTreeMap<MemberId, Load>,
+    pub(super) in_flight_bytes_max: u64,
     /// The leader has refused a forward. Until the next tick, or another leader, it gets none.
     leader_refuses: bool,
     /// Requests that may be in flight to the leader, as far as it had room of late; at least one.
@@ -160,6 +161,7 @@ impl Forwards {
             sent: BTreeMap::new(),
             remembered: Load::default(),
             in_flight: BTreeMap::new(),
+            in_flight_bytes_max: SHARD_FORWARDED_BYTES_MAX,
             leader_refuses: false,
             requests_max: SHARD_FORWARDED_REQUESTS_MAX,
             leader_lost: false,
@@ -180,7 +182,7 @@ impl Forwards {
         let fits = |load: Load, bytes_max| load.requests == 0 || load.bytes + bytes <= bytes_max;
         let is_there = !(self.leader_refuses || self.leader_lost);
         is_there
-            && fits(load, SHARD_FORWARDED_BYTES_MAX)
+            && fits(load, self.in_flight_bytes_max)
             && fits(self.remembered, REMEMBERED_BYTES_MAX)
             && self.remembered.requests < REMEMBERED_REQUESTS_MAX
             && load.requests < self.requests_max
@@ -555,6 +557,16 @@ impl Shard {
                     sent.is_in_evaluation |= sent.to == from && sent.entry.is_none();
                 }
                 return;
+            }
+            Err(Refusal::TimedOut) if self.settings.planted.has(Defect::LostResponseOwnedTwice) => {
+                let copy = |write: &QueuedWrite| QueuedWrite {
+                    caller: write.caller.clone(),
+                    request: write.request.clone(),
+                    ..*write
+                };
+                forwards
+                    .lost_response(number, from)
+                    .or_else(|| forwards.write(number).map(copy))
             }
             Err(Refusal::TimedOut) => forwards.lost_response(number, from),
             _ => forwards.take(number, from),

@@ -192,6 +192,7 @@ impl Shard {
         let mut round = self.raft.read();
         if self.settings.planted.has(Defect::RenewalUnconfirmed) {
             round = Round::default();
+            self.requests.renewals.searched = None;
         }
         self.requests.renewals.confirming.push_back(Confirming {
             renewal,
@@ -235,7 +236,11 @@ impl Shard {
         {
             let revision = if it.head.0 <= commit {
                 it.head.1
-            } else if it.relies_on <= commit && (it.round <= confirmed || it.lags_from <= now) {
+            } else if it.relies_on <= commit
+                && (it.round <= confirmed
+                    || it.lags_from <= now
+                        && !self.settings.planted.has(Defect::RenewalAwaitsOtherEntries))
+            {
                 self.state.keyspace.committed_revision()
             } else {
                 kept.push(it);
@@ -272,7 +277,18 @@ impl Shard {
         let Some(leader) = self.connected_leader() else {
             return;
         };
-        while let Some(renewal) = self.requests.renewals.arrived.pop_front() {
+        let first_write = self
+            .requests
+            .writes
+            .first()
+            .filter(|_| self.settings.planted.has(Defect::RenewalBehindForwards));
+        let held_from = first_write.map_or(RequestKey::NOBODY, |write| write.key);
+        while let Some(renewal) = self
+            .requests
+            .renewals
+            .arrived
+            .pop_front_if(|it| it.key < held_from)
+        {
             let request = self.requests.pending.get(renewal.key);
             if !request.is_some_and(|request| matches!(request.origin, Origin::Client(_))) {
                 self.finish_renewal(renewal, Header::default(), Err(Refusal::LeaderChanged));

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use crate::base::Index;
+use crate::base::planted::Defect;
 use crate::keyspace::Keyspace;
 use crate::keyspace::apply::ApplyJob;
 use crate::keyspace::steps::Steps;
@@ -101,6 +102,18 @@ impl Shard {
     }
 
     pub(in crate::shard) fn build_local_responses(&mut self, steps: &mut Steps) {
+        if self.settings.planted.has(Defect::ResponseBuiltAtNewest) {
+            for it in self
+                .requests
+                .forwards
+                .local
+                .0
+                .values_mut()
+                .filter(|it| matches!(it.stage, Stage::Waiting))
+            {
+                it.revision = it.revision.max(self.state.keyspace.committed_revision());
+            }
+        }
         while self.has_due_local_response()
             && let Some(mut first) = self.requests.forwards.local.0.first_entry()
             && let Some(outcome) = first.get_mut().run(&mut self.state.keyspace, steps)
