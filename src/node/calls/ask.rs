@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::task::Poll;
 
 use kontiki_engine::base::ShardId;
+use kontiki_engine::base::limits::LARGE_WRITE_BYTES;
 use kontiki_engine::shard::event::{
     Answer, Caller, ClientRequest, Header, Refusal, Request, Response,
 };
@@ -55,7 +56,7 @@ impl ShardClient {
         let number = self.last.get().wrapping_add(1);
         self.last.set(number);
         let ticket = self.session.ticket(number);
-        let request = ClientRequest {
+        let mut request = ClientRequest {
             booked_bytes: None,
             interest: None,
             ticket,
@@ -63,6 +64,9 @@ impl ShardClient {
             caller: self.caller.clone(),
             request,
         };
+        // Dropping this future cancels a large write that still waits.
+        let _interest =
+            (request.write_bytes() >= LARGE_WRITE_BYTES).then(|| request.make_cancellable());
         let source = || self.source.clone();
         if !self.edge.submit(&self.session, shard, request, source) {
             return Err(Refusal::TooManyRequests);

@@ -47,7 +47,7 @@ pub(super) struct Call<S = State> {
     pub(super) moves_at: Option<LeaderLoss>,
     /// Set once a write was submitted. From then on, no error of the connection may say that it was rejected.
     pub(super) is_write: bool,
-    /// Token of a large write. Without it, the shard drops that write if it still waits for its turn.
+    /// Token of a large write. Dropping it cancels the write, if that still waits for its turn.
     pub(super) interest: Option<Arc<()>>,
     /// Content type of the response, if it is not the plain one.
     pub(super) content_type: Option<Box<[u8]>>,

@@ -92,6 +92,7 @@ impl Shard {
             ends: now + 2 * span,
             trusts_heartbeats: self.settings.planted.has(Defect::OutvotedByLeaderAlone),
         });
+        self.requests.bulk.reject_all(&mut effects.answers);
         effects.notices.push(Notice::Diverged(index));
     }
 

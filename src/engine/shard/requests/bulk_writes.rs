@@ -132,6 +132,14 @@ impl BulkWrites {
         Some(request)
     }
 
+    /// Rejects all waiting writes.
+    pub(crate) fn reject_all(&mut self, answers: &mut Vec<Answer>) {
+        while let Some((request, ..)) = self.waiting.pop() {
+            answers.push(Answer::refused(request.ticket, Refusal::Stopped));
+        }
+        self.waiting_bytes = 0;
+    }
+
     /// Notes responses of the shard.
     pub(crate) fn observe(&mut self, answers: &[Answer], now: Instant) {
         if self.in_flight.is_empty() {

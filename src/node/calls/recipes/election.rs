@@ -85,7 +85,9 @@ impl Run {
     ) -> Result<Bytes, Status> {
         // Without a lease the key gets a new one, as in etcd.
         let changed = self.with_lease(leader.lease, async |lease| {
-            self.change_value(&leader, lease.id, value).await
+            // A large value that was cancelled must not overwrite a later one.
+            self.until_ended(self.change_value(&leader, lease.id, value))
+                .await
         });
         convert::frame(&pb::ProclaimResponse {
             header: self.header(&changed.await?),
