@@ -77,10 +77,14 @@ impl Cluster {
 
     pub(super) fn send(&mut self, from: usize, to: usize, message: PeerMessage) {
         let Some(pipe) = self.pipe(from, to) else {
-            let (path, _) = path_of(&message, &PeerQueue::default());
+            let (path, _) = path_of(&message, &PeerQueue::default(), &PeerQueue::default());
             return self.post(from, to, path, message);
         };
-        let (path, class) = path_of(&message, &pipe.lanes[&Path::Prompt].queue);
+        let (path, class) = path_of(
+            &message,
+            &pipe.lanes[&Path::Prompt].queue,
+            &pipe.lanes[&Path::Ordered].queue,
+        );
         let lane = pipe.lanes.get_mut(&path).expect("each path has a lane");
         let is_queued = lane.queue.push(class, message);
         self.statistics.messages_without_room += u64::from(!is_queued);

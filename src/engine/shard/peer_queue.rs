@@ -53,8 +53,8 @@ impl fmt::Display for Path {
     }
 }
 
-/// Returns the path of a message and its class there. `prompt` is the queue of the prompt path to its receiver.
-pub fn path_of(message: &PeerMessage, prompt: &PeerQueue) -> (Path, Class) {
+/// Returns the path of a message and its class there. The queues are those to its receiver.
+pub fn path_of(message: &PeerMessage, prompt: &PeerQueue, ordered: &PeerQueue) -> (Path, Class) {
     match message {
         PeerMessage::Raft { message, .. } => match message.body {
             Body::Append(_) | Body::AppendResponse(_) | Body::DurableNotice(_) => {
@@ -66,9 +66,11 @@ pub fn path_of(message: &PeerMessage, prompt: &PeerQueue) -> (Path, Class) {
         PeerMessage::CheckpointOffer { .. } | PeerMessage::CheckpointPosition { .. } => {
             (Path::Ordered, Class::Consensus)
         }
-        // The prompt path has small segments and buffers, so a flood of renewals continues on the ordered path.
+        // The prompt path has small segments and buffers. So a flood of renewals continues on the ordered path, unless
+        // that has a backlog.
         _ if is_renewal(message)
-            && prompt.others.size_bytes + weight(message) <= PEER_PROMPT_QUEUED_BYTES_MAX =>
+            && (prompt.others.size_bytes + weight(message) <= PEER_PROMPT_QUEUED_BYTES_MAX
+                || ordered.backlog_bytes > PEER_PROMPT_QUEUED_BYTES_MAX) =>
         {
             (Path::Prompt, Class::Client)
         }
@@ -113,6 +115,8 @@ pub struct PeerQueue {
     consensus: Queue,
     others: Queue,
     client_bytes_max: usize,
+    /// Bytes of all messages but renewals.
+    backlog_bytes: usize,
 }
 
 impl Default for PeerQueue {
@@ -127,14 +131,6 @@ struct Queue {
     size_bytes: usize,
 }
 
-impl Queue {
-    fn pop(&mut self) -> Option<PeerMessage> {
-        let (message, size_bytes) = self.messages.pop_front()?;
-        self.size_bytes -= size_bytes;
-        Some(message)
-    }
-}
-
 impl PeerQueue {
     /// Returns an empty queue with this bound for [`Class::Client`].
     pub fn new(client_bytes_max: usize) -> PeerQueue {
@@ -142,6 +138,7 @@ impl PeerQueue {
             consensus: Queue::default(),
             others: Queue::default(),
             client_bytes_max,
+            backlog_bytes: 0,
         }
     }
 
@@ -168,13 +165,21 @@ impl PeerQueue {
             size_bytes = weight(&message);
         }
         queue.size_bytes += size_bytes;
+        self.backlog_bytes += size_bytes * usize::from(!is_renewal(&message));
         queue.messages.push_back((message, size_bytes));
         true
     }
 
     /// Returns the next message, consensus first.
     pub fn pop(&mut self) -> Option<PeerMessage> {
-        self.consensus.pop().or_else(|| self.others.pop())
+        let queue = match self.consensus.messages.is_empty() {
+            true => &mut self.others,
+            false => &mut self.consensus,
+        };
+        let (message, size_bytes) = queue.messages.pop_front()?;
+        queue.size_bytes -= size_bytes;
+        self.backlog_bytes -= size_bytes * usize::from(!is_renewal(&message));
+        Some(message)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -278,6 +283,26 @@ mod tests {
             header: Header::default(),
             result: Ok(Response::Put(PutResponse { prev_kv: Some(kv) })),
         }
+    }
+
+    /// Goal: renewals beyond the room of the prompt path never queue behind a backlog.
+    #[test]
+    fn renewals_avoid_a_backlog() {
+        let renewal = PeerMessage::Forward {
+            request: 0,
+            patience: Default::default(),
+            term: None,
+            user: None,
+            body: WriteRequest::Lease(LeaseRequest::KeepAlive(Vec::new())),
+        };
+        let (mut prompt, mut ordered) = (PeerQueue::default(), PeerQueue::default());
+        while path_of(&renewal, &prompt, &ordered).0 == Path::Prompt {
+            assert!(prompt.push(Class::Client, renewal.clone()));
+        }
+        assert!(ordered.push(Class::Client, answer(1, PEER_PROMPT_QUEUED_BYTES_MAX)));
+        assert_eq!(path_of(&renewal, &prompt, &ordered).0, Path::Prompt);
+        ordered.pop();
+        assert_eq!(path_of(&renewal, &prompt, &ordered).0, Path::Ordered);
     }
 
     /// Goal: a single message may be larger than the whole queue. A response without room is not lost, but says that

@@ -48,7 +48,7 @@ impl RenewalStream {
         Some(self.arrived.drain(..count).collect())
     }
 
-    /// Takes a response of the shard. Ignores one for another stream.
+    /// Takes a response of the shard. Ignores responses for other streams.
     pub fn answered(&mut self, answer: Answer) {
         if let Some(position) = self.open.remove(&answer.ticket.request) {
             self.requests[position - self.first].1 = Some(answer);
@@ -61,7 +61,7 @@ impl RenewalStream {
         self.first += 1;
         self.lease_count -= count;
         if self.is_empty() {
-            // Frees the room of a burst.
+            // Frees the capacity left by a burst.
             *self = RenewalStream::default();
         }
         answer

@@ -329,8 +329,8 @@ impl Table {
             self.stats.dropped_messages += 1;
             return;
         };
-        let prompt = &peer.lanes[lane_of(Path::Prompt)].waiting;
-        let (path, class) = path_of(&message, &prompt.borrow());
+        let queue = |path| peer.lanes[lane_of(path)].waiting.borrow();
+        let (path, class) = path_of(&message, &queue(Path::Prompt), &queue(Path::Ordered));
         let is_heartbeat = matches!(&message, PeerMessage::Raft { message, .. } if matches!(message.body, Body::Heartbeat(_)));
         let lane = match path {
             Path::Bulk => Some(&mut peer.lanes[lane_of(Path::Bulk)]),

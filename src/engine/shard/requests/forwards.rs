@@ -19,8 +19,8 @@
 //! told so as soon as no entry can follow. A forward without a term, of a change of the members for example, may have taken
 //! effect when its leader dies. It is never sent again, and its client is told so at the deadline.
 //!
-//! A forward or its response may also be lost within a term ([`overdue`]). A large response never crosses the link: this
-//! member builds it from the entry, or without one ([`local`]).
+//! A forward or its response may also be lost within a term ([`overdue`]). This member builds large responses
+//! itself: from the entry, or by repeating the transaction ([`local`]).
 //!
 //! If a leader refuses a forward without an effect, because it leads no longer or is full, the write takes its turn among
 //! the writes that wait, for the next leader or for another try. A leader sends no forward on.

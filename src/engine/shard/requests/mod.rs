@@ -162,7 +162,7 @@ impl Requests {
     }
 
     /// Sends the responses whose index is committed, and whose space is free if they wait for that. A member that forwarded
-    /// a write and `has` its entry when that is committed makes the response itself. It always makes a large one.
+    /// a write and `has` its entry when that is committed makes the response itself. It always builds large responses.
     pub(crate) fn release(
         &mut self,
         committed: Index,

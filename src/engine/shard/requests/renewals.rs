@@ -1,6 +1,6 @@
 //! The lane of lease renewals, from a member's clients to the leader's timers.
 //!
-//! A renewal travels in the messages of a write, but shares no queue and no limit with writes. It may take effect twice,
+//! A renewal travels in the messages of a write, but has its own queues and limits here. It may take effect twice,
 //! so a follower repeats it until a leader responds. The leader resets the timers at once. Only the response waits:
 //!
 //! ```text
@@ -13,7 +13,7 @@
 //! A response needs a majority that has confirmed the leader, and the commit of the entries about its leases. It shows
 //! no key, so it waits for no apply, and only briefly for other entries.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::needs;
 use super::origin::{Origin, Outgoing};
@@ -33,7 +33,7 @@ use crate::shard::event::{
     WriteRequest,
 };
 
-/// Steps of taking up a request, beside those of its leases.
+/// Steps per request, beside those of its leases.
 const REQUEST_STEPS: usize = 2;
 
 /// Pending renewals. Each is in one of the queues.
@@ -46,6 +46,8 @@ pub(crate) struct Renewals {
     clearing: VecDeque<Renewal>,
     /// In the order of their rounds.
     confirming: VecDeque<Confirming>,
+    /// Senders and numbers of those that other members have forwarded.
+    forwarded: BTreeSet<(MemberId, u64)>,
     /// Leases of all these renewals.
     lease_count: usize,
     /// Newest round that a majority has confirmed, whether or not its index is committed.
@@ -56,6 +58,7 @@ pub(crate) struct Renewals {
 
 struct Renewal {
     key: RequestKey,
+    forward: Option<(MemberId, u64)>,
     caller: Caller,
     leases: Vec<LeaseId>,
 }
@@ -81,7 +84,7 @@ impl Renewals {
             + self.confirming.len()
     }
 
-    /// Lets all renewals begin again, because the leader has changed.
+    /// Requeues all renewals, after a change of the leader or a disconnect.
     pub(crate) fn restart(&mut self) {
         let sent = std::mem::take(&mut self.sent).into_values();
         self.arrived.extend(sent.map(|(_, renewal)| renewal));
@@ -98,7 +101,12 @@ impl Renewals {
     pub(super) fn retain(&mut self, is_pending: impl Fn(RequestKey) -> bool) {
         let mut keep = |renewal: &Renewal| {
             let stays = is_pending(renewal.key);
-            self.lease_count -= renewal.leases.len() * usize::from(!stays);
+            if !stays {
+                self.lease_count -= renewal.leases.len();
+                if let Some(forward) = &renewal.forward {
+                    self.forwarded.remove(forward);
+                }
+            }
             stays
         };
         for queue in [&mut self.arrived, &mut self.unsettled, &mut self.clearing] {
@@ -118,15 +126,31 @@ impl Shard {
         leases: Vec<LeaseId>,
     ) {
         let renewals = &mut self.requests.renewals;
+        let forward = match origin {
+            Origin::Member {
+                member, request, ..
+            } => Some((member, request)),
+            Origin::Client(_) => None,
+        };
+        // A follower repeats a renewal while its response waits here.
+        if forward.is_some_and(|forward| renewals.forwarded.contains(&forward)) {
+            return;
+        }
         if renewals.len() >= SHARD_QUEUE_REQUESTS_MAX
             || renewals.lease_count >= SHARD_RENEWED_LEASES_MAX
         {
+            // Only the response lacks room.
+            if self.raft.role() == Role::Leader {
+                let _reset = self.reset_if_permitted(&caller, &leases, &mut Steps::new(1));
+            }
             return self.refuse(origin, Refusal::TooManyRequests);
         }
         renewals.lease_count += leases.len();
+        renewals.forwarded.extend(forward);
         let key = self.requests.add(origin, deadline, Awaits::Evaluation);
         self.requests.renewals.arrived.push_back(Renewal {
             key,
+            forward,
             caller,
             leases,
         });
@@ -166,17 +190,23 @@ impl Shard {
         steps.put_back(half);
     }
 
+    fn reset_if_permitted(
+        &mut self,
+        caller: &Caller,
+        leases: &[LeaseId],
+        steps: &mut Steps,
+    ) -> Result<Vec<(LeaseId, i64)>, Refusal> {
+        self.authorize(self.auth_at_head(), caller, steps, |check| {
+            needs::of_leases(Access::Write, leases, check)
+        })?;
+        if self.state.cluster.migration_at_head().is_copy() {
+            return Err(MigrationRefusal::IsCopy.into());
+        }
+        Ok(self.reset_timers(leases, steps))
+    }
+
     fn renew(&mut self, renewal: Renewal, head: Option<(Index, i64)>, steps: &mut Steps) {
-        let permitted = self.authorize(self.auth_at_head(), &renewal.caller, steps, |check| {
-            needs::of_leases(Access::Write, &renewal.leases, check)
-        });
-        let result =
-            permitted.and_then(
-                |()| match self.state.cluster.migration_at_head().is_copy() {
-                    true => Err(MigrationRefusal::IsCopy.into()),
-                    false => Ok(self.reset_timers(&renewal.leases, steps)),
-                },
-            );
+        let result = self.reset_if_permitted(&renewal.caller, &renewal.leases, steps);
         let Some(head) = head else {
             return self.requests.renewals.unsettled.push_back(renewal);
         };
@@ -204,7 +234,7 @@ impl Shard {
         });
     }
 
-    /// Logs the entry that the next renewal needs. Returns false if none needs one.
+    /// Logs the entry that the next renewal needs. Returns false if no renewal needs an entry.
     pub(in crate::shard) fn clear_for_renewal(&mut self, steps: &mut Steps) -> bool {
         let Some(renewal) = self.requests.renewals.clearing.pop_front() else {
             return false;
@@ -216,7 +246,7 @@ impl Shard {
         true
     }
 
-    /// Sends the responses that are true by now.
+    /// Sends the confirmed responses.
     pub(in crate::shard) fn release_renewals(&mut self) {
         let renewals = &mut self.requests.renewals;
         let state @ (ended, confirmed, commit) = (
@@ -261,6 +291,9 @@ impl Shard {
         result: Result<Response, Refusal>,
     ) {
         self.requests.renewals.lease_count -= renewal.leases.len();
+        if let Some(forward) = &renewal.forward {
+            self.requests.renewals.forwarded.remove(forward);
+        }
         if let Some(request) = self.requests.pending.remove(renewal.key) {
             self.requests.outgoing.push(Outgoing {
                 to: request.origin,
@@ -289,8 +322,7 @@ impl Shard {
             .arrived
             .pop_front_if(|it| it.key < held_from)
         {
-            let request = self.requests.pending.get(renewal.key);
-            if !request.is_some_and(|request| matches!(request.origin, Origin::Client(_))) {
+            if renewal.forward.is_some() {
                 self.finish_renewal(renewal, Header::default(), Err(Refusal::LeaderChanged));
                 continue;
             }
@@ -340,7 +372,7 @@ impl Shard {
         }
     }
 
-    /// Takes the leader's response. After an error that may pass, the renewal waits to be repeated.
+    /// Takes the leader's response. After a transient error, the renewal waits to be repeated.
     pub(super) fn take_renewed(
         &mut self,
         from: MemberId,
@@ -348,8 +380,8 @@ impl Shard {
         header: Header,
         result: Result<Response, Refusal>,
     ) {
-        let may_pass = matches!(result, Err(refusal) if refusal.is_without_effect() || refusal == Refusal::TimedOut);
-        if !may_pass
+        let is_transient = matches!(result, Err(refusal) if refusal.is_without_effect() || refusal == Refusal::TimedOut);
+        if !is_transient
             && self.raft.leader() == Some(from)
             && let Some((_, renewal)) = self.requests.renewals.sent.remove(&number)
         {

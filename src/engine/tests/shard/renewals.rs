@@ -106,3 +106,38 @@ fn lane_is_bounded() {
     cluster.heal();
     assert_renewed(cluster.call(follower, renewal()).0);
 }
+
+/// Goal: a follower's copies take no room at the leader, and a full lane still resets timers.
+#[test]
+fn full_lane_lets_no_lease_expire() {
+    let mut cluster = Cluster::start(3, |_| {});
+    cluster.grant(2);
+    let (leader, follower) = (cluster.group.leader(), cluster.group.followers()[0]);
+    cluster.lose(|_, _, message| has_entries(message));
+    cluster.group.ask(
+        leader,
+        LeaseRequest::Grant {
+            id: LeaseId(1),
+            ttl_seconds: 60,
+        }
+        .into(),
+    );
+    cluster.group.ask(follower, renewal_of(&[1]));
+    cluster
+        .group
+        .member(leader)
+        .ask(vec![renewal_of(&[1]); SHARD_QUEUE_REQUESTS_MAX - 2]);
+    cluster.run(1_000);
+    assert_renewed(cluster.call(leader, renewal()).0);
+    cluster.group.ask(leader, renewal_of(&[1]));
+    for _ in 0..3 {
+        cluster.run(1_000);
+        assert_eq!(
+            cluster.call(leader, renewal()).0.err(),
+            Some(Refusal::TooManyRequests)
+        );
+    }
+    cluster.heal();
+    cluster.run(1_000);
+    assert_renewed(cluster.call(leader, renewal()).0);
+}

@@ -146,10 +146,10 @@ impl<S: Sink> Calls<S> {
                 self.advance(slot);
             }
         }
-        // Frees the room of a burst.
-        let is_oversized =
-            lane.requests.is_empty() && lane.requests.capacity() > EDGE_IDLE_CALLS_MAX;
-        self.renewal_lane = (!is_oversized).then_some(lane);
+        // Frees the capacity left by a burst, or by streams that have ended.
+        let is_needless = lane.requests.is_empty()
+            && (self.renewal_streams == 0 || lane.requests.capacity() > EDGE_IDLE_CALLS_MAX);
+        self.renewal_lane = (!is_needless).then_some(lane);
         are_ready
     }
 

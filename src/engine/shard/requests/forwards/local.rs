@@ -1,7 +1,7 @@
 //! Large responses to forwarded transactions that changed nothing. They would fill the link from the leader.
 //!
 //! The leader names the revision of its evaluation. Once that is committed here, the follower repeats compares and reads
-//! at that revision. At a newer one, a compare might choose the branch that writes. If the revision is compacted by then,
+//! at that revision. At a newer revision, a compare might choose the branch that writes. If the revision is compacted by then,
 //! the transaction has had no effect, and is forwarded again. One response is built at a time, as at a leader.
 
 use std::collections::BTreeMap;
