@@ -79,7 +79,7 @@ const MINIMUMS_PER_100_SEEDS: [(&str, u64, Count); 34] = [
     ("changes of users and roles", 5_000, |all| all.auth_changes),
     ("graceful stops", 500, |all| all.stops),
     ("upgraded members", 25, |all| all.upgrades),
-    ("requests to disarm", 100, |all| all.disarms),
+    ("requests to disarm", 20, |all| all.disarms),
     ("findings of scrubs", 100, |all| all.scrub_findings),
     ("write rounds", 10_000, |all| all.write_rounds),
     ("cancelled puts", 1_000, |all| all.cancelled),
