@@ -2,15 +2,12 @@
 
 use std::time::Duration;
 
-use kontiki_engine::base::limits::{
-    CONNECTION_DRAIN_SECONDS_MAX, HAND_OVER_SECONDS_MAX, STOP_SECONDS_MAX,
-};
+use kontiki_engine::base::limits::{CONNECTION_DRAIN_SECONDS_MAX, HAND_OVER_SECONDS_MAX};
 use kontiki_engine::shard::event::Event;
 
 use super::checker::{Promise, Verdict, broken};
 use super::clock::Moment;
 use super::cluster::{Cluster, Next, Phase};
-use super::member::member_id;
 use super::trace::What;
 
 /// Bounds of the time between two looks at a stage. It grows with the age of the stage.
@@ -103,12 +100,7 @@ impl Cluster {
     fn exit_at_rest(&mut self, number: usize, waited: Duration) -> Verdict {
         let member = &self.members[number];
         let shard = self.shard(number).expect("only a running member stops");
-        let has_peers = shard
-            .members_at_head()
-            .iter()
-            .any(|listed| listed.id != member_id(number));
-        let is_late = has_peers && waited.as_secs() >= STOP_SECONDS_MAX;
-        if !(shard.is_drained() || is_late && shard.is_at_rest()) {
+        if !shard.may_exit(waited) {
             let undisturbed = member.clock.read(self.now).since(member.undisturbed_since);
             if waited.min(undisturbed) > REST_TIME_MAX {
                 return Err(broken(

@@ -1,5 +1,7 @@
 //! Read-only view of a shard: for its driver, which paces it, for clients, and for checks from outside.
 
+use std::time::Duration;
+
 use super::cluster::ClusterState;
 use super::event::{Member, Status};
 use super::{LeaderLoss, Shard};
@@ -7,7 +9,7 @@ use crate::base::Instant;
 use crate::base::ShardId;
 use crate::base::limits::{
     PAGE_SIZE_BYTES, RECLAIM_UNPAID_CHANGES_MAX, SLICE_ARRIVAL_STEPS, SLICE_BACKGROUND_STEPS,
-    SLICE_STEPS_MAX,
+    SLICE_STEPS_MAX, STOP_SECONDS_MAX,
 };
 use crate::base::planted::Defect;
 use crate::keyspace::Keyspace;
@@ -106,6 +108,20 @@ impl Shard {
     #[must_use]
     pub fn is_drained(&self) -> bool {
         self.is_answered() && self.is_at_rest()
+    }
+
+    /// Returns whether the process may exit, this long after the stop. Requests that need other members get a limited
+    /// time, because those may be gone.
+    #[must_use]
+    pub fn may_exit(&self, waited: Duration) -> bool {
+        self.is_drained()
+            || waited.as_secs() >= STOP_SECONDS_MAX && !self.is_alone() && self.is_at_rest()
+    }
+
+    /// Returns whether this is the only member of its group.
+    #[must_use]
+    pub fn is_alone(&self) -> bool {
+        matches!(&self.members_at_head()[..], [only] if only.id == self.raft.id())
     }
 
     /// Returns whether no request is pending.

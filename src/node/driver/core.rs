@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use kontiki_engine::base::limits::{MEMORY_MEASURE_IDLE, MIB, SEAL_IDLE, STOP_SECONDS_MAX};
+use kontiki_engine::base::limits::{MEMORY_MEASURE_IDLE, MIB, SEAL_IDLE};
 use kontiki_engine::base::{CoreId, Instant, ShardId};
 use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::shard::event::{
@@ -224,9 +224,7 @@ impl Turns {
     /// Returns whether this is the only member of its group.
     #[must_use]
     pub fn is_alone(&self) -> bool {
-        let own = self.core.shard.raft().id();
-        let members = self.core.shard.members_at_head();
-        members.iter().all(|member| member.id == own)
+        self.core.shard.is_alone()
     }
 
     #[must_use]
@@ -288,13 +286,8 @@ impl Turns {
     }
 
     fn is_done(&self) -> bool {
-        let Some(stopped_at) = self.stopped_at else {
-            return false;
-        };
-        let shard = &self.core.shard;
-        let waited = self.core.clock.now().since(stopped_at);
-        let late = waited >= Duration::from_secs(STOP_SECONDS_MAX) && !self.is_alone();
-        shard.is_drained() || late && shard.is_at_rest()
+        self.stopped_at
+            .is_some_and(|at| self.core.shard.may_exit(self.core.clock.now().since(at)))
     }
 
     /// Gathers events. Pending while there are none.
