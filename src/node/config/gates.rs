@@ -51,7 +51,8 @@ pub const GATES: &[Gate] = &[
 
 const ALL_ALPHA: &str = "AllAlpha";
 const LEASE_CHECKPOINT: &str = "LeaseCheckpoint";
-const FAST_RENEWALS: &str = "a renewal always sees every earlier write, and adds no wait for that";
+const FAST_RENEWALS: &str =
+    "a renewal always sees every earlier grant and revocation, and waits for no apply";
 const TUNES_ETCD: &str = "it tunes parts of etcd that kontiki does not have";
 
 /// Returns the parts of the flag's text, each with its gate and value if it is valid.
