@@ -52,6 +52,7 @@ pub mod v2;
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
+use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use compact::{Pins, Reclaim};
@@ -195,6 +196,32 @@ impl Keyspace {
             .find(key)
             .and_then(|versions| versions.live_at(self.committed_revision()));
         record.map_or(0, |record| record.value().len() as u64)
+    }
+
+    /// Returns the memory of a response with the committed keys of a range. Stops after `limit` keys, or when `visits`
+    /// are used up. A single key needs no visit.
+    pub(crate) fn range_bytes(
+        &self,
+        range: &request::KeyRange,
+        mut limit: u64,
+        visits: &mut u32,
+    ) -> u64 {
+        if range.range_end.is_empty() {
+            return self.value_bytes(&range.key);
+        }
+        let mut size = 0;
+        self.keys.scan(&span::Span::of(range), |key, versions| {
+            if limit == 0 || *visits == 0 {
+                return ControlFlow::Break(());
+            }
+            *visits -= 1;
+            if let Some(record) = versions.live_at(self.committed_revision()) {
+                limit -= 1;
+                size += size_of::<request::KeyValue>() + key.bytes().len() + record.value().len();
+            }
+            ControlFlow::Continue(())
+        });
+        size as u64
     }
 
     /// The committed floor: the oldest readable main revision, -1 when nothing was compacted.

@@ -5,6 +5,7 @@ use bytes::Bytes;
 
 use super::pending::PendingRequest;
 use super::writes::QueuedWrite;
+use crate::base::limits::RESPONSE_ESTIMATE_KEYS_MAX;
 use crate::keyspace::Keyspace;
 use crate::keyspace::request::{
     Compare, CompareTarget, KeyRange, KeyValue, PutRequest, RequestOp, ResponseOp, TxnRequest,
@@ -48,32 +49,34 @@ pub fn request_bytes(request: &WriteRequest) -> u64 {
     }
 }
 
-/// Estimates the bytes of stored values in the response to a write. Ranges do not count: a look at them could take long.
+/// Estimates the bytes of stored values in the response to a write. Long ranges count only in part.
 #[must_use]
 pub fn returned_bytes(request: &WriteRequest, keyspace: &Keyspace) -> u64 {
+    let visits = &mut { RESPONSE_ESTIMATE_KEYS_MAX };
     match request {
         WriteRequest::Put(put) if put.prev_kv => keyspace.value_bytes(&put.key),
         WriteRequest::DeleteRange(deletion) if deletion.prev_kv => {
-            keyspace.value_bytes(&deletion.range.key)
+            keyspace.range_bytes(&deletion.range, u64::MAX, visits)
         }
-        WriteRequest::Txn(txn) => returned_by_txn(txn, keyspace),
+        WriteRequest::Txn(txn) => returned_by_txn(txn, keyspace, visits),
         _ => 0,
     }
 }
 
-fn returned_by_txn(txn: &TxnRequest, keyspace: &Keyspace) -> u64 {
-    let returned = |operation: &RequestOp| match operation {
+fn returned_by_txn(txn: &TxnRequest, keyspace: &Keyspace, visits: &mut u32) -> u64 {
+    let mut returned = |operation: &RequestOp| match operation {
         RequestOp::Range(read) if !read.keys_only && !read.count_only => {
-            keyspace.value_bytes(&read.range.key)
+            let limit = u64::try_from(read.limit).ok().filter(|limit| *limit > 0);
+            keyspace.range_bytes(&read.range, limit.unwrap_or(u64::MAX), visits)
         }
         RequestOp::Put(put) if put.prev_kv => keyspace.value_bytes(&put.key),
         RequestOp::DeleteRange(deletion) if deletion.prev_kv => {
-            keyspace.value_bytes(&deletion.range.key)
+            keyspace.range_bytes(&deletion.range, u64::MAX, visits)
         }
-        RequestOp::Txn(nested) => returned_by_txn(nested, keyspace),
+        RequestOp::Txn(nested) => returned_by_txn(nested, keyspace, visits),
         _ => 0,
     };
-    let branch = |operations: &[RequestOp]| operations.iter().map(returned).sum::<u64>();
+    let mut branch = |operations: &[RequestOp]| operations.iter().map(&mut returned).sum::<u64>();
     branch(&txn.success).max(branch(&txn.failure))
 }
 

@@ -35,7 +35,8 @@ func TestLargeResponses(t *testing.T) {
 	for name, position := range map[string]string{"failing": "off", "succeeding": "on"} {
 		t.Run(name, func(t *testing.T) {
 			l := fill(start(t, member.Subject(t), member.Options{}), position)
-			l.checkNone(together(txnCount, l.transact)())
+			// Together, the responses exceed what one connection may hold.
+			l.checkNone(together(3*txnCount, l.transact)())
 			l.checkResponses()
 		})
 	}
