@@ -49,7 +49,7 @@ pub(crate) enum Error {
     )]
     TooSlow,
     #[error(
-        "cannot run kontiki-load: {0}; build it with `cargo build --release -p kontiki-load`, and name it with --load"
+        "cannot run kontiki-load: {0}; build it with `cargo build --release --workspace --bin kontiki-load`, and name it with --load"
     )]
     NoLoadTool(io::Error),
     #[error("the experiment has failed ({0})")]
