@@ -433,6 +433,22 @@ impl Keyspace {
         last.map_or(Index(0), |change| change.index)
     }
 
+    /// Returns a lease whose end is not committed, with the index of that end. The search ends with the slice.
+    pub(crate) fn ending_lease_mut(
+        &mut self,
+        id: LeaseId,
+        steps: &mut Steps,
+    ) -> Option<(Index, &mut Lease)> {
+        let is_absent = self.lease(id).is_none();
+        let mut changes = self.leases.pending.iter_mut().rev();
+        let last = changes.find(|change| change.id == id || !steps.take())?;
+        let lease = last
+            .before
+            .as_mut()
+            .filter(|_| is_absent && last.id == id)?;
+        Some((last.index, lease))
+    }
+
     /// Returns whether a lease may have a remaining time.
     #[must_use]
     pub fn has_lease_checkpoints(&self) -> bool {

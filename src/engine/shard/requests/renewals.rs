@@ -14,6 +14,7 @@
 //! no key, so it waits for no apply, and only briefly for other entries.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 
 use super::needs;
 use super::origin::{Origin, Outgoing};
@@ -73,6 +74,15 @@ struct Confirming {
     head: (Index, i64),
     /// Time from which the response does not wait for the index of its round.
     lags_from: Instant,
+    earlier: Option<BeforeRevocations>,
+}
+
+/// Result of a renewal that is ordered before the uncommitted revocations of its leases. Clients renew a lease until its
+/// revocation returns, and a response that waits for that would hold up the other leases of the stream.
+struct BeforeRevocations {
+    renewed: Vec<(LeaseId, i64)>,
+    /// Commit indexes at which this result is true.
+    commits: Range<Index>,
 }
 
 impl Renewals {
@@ -219,6 +229,10 @@ impl Shard {
         };
         let renewed = result.iter().flatten().filter(|(_, ttl)| *ttl > 0);
         self.counts.leases_renewed += renewed.count() as u64;
+        let earlier = result
+            .as_ref()
+            .ok()
+            .and_then(|renewed| self.before_revocations(renewed, steps));
         let mut round = self.raft.read();
         if self.settings.planted.has(Defect::RenewalUnconfirmed) {
             round = Round::default();
@@ -231,7 +245,29 @@ impl Shard {
             relies_on,
             head,
             lags_from: self.requests.pending.now + RENEWAL_LAG_MAX,
+            earlier,
         });
+    }
+
+    fn before_revocations(
+        &mut self,
+        renewed: &[(LeaseId, i64)],
+        steps: &mut Steps,
+    ) -> Option<BeforeRevocations> {
+        renewed.iter().find(|(_, ttl)| *ttl == 0)?;
+        let (mut renewed, mut commits) = (renewed.to_vec(), Index(0)..self.raft.last_index());
+        for (id, ttl) in &mut renewed {
+            let relies_on = if *ttl == 0
+                && let Some((seconds, exists)) = self.renew_revoked(*id, steps)
+            {
+                (*ttl, commits.end) = (seconds, commits.end.min(exists.end));
+                exists.start
+            } else {
+                self.renewals_rely_on(&[(*id, *ttl)], steps)?
+            };
+            commits.start = commits.start.max(relies_on);
+        }
+        Some(BeforeRevocations { renewed, commits })
     }
 
     /// Logs the entry that the next renewal needs. Returns false if no renewal needs an entry.
@@ -258,7 +294,7 @@ impl Shard {
             return;
         }
         let (now, term, mut kept) = (self.requests.pending.now, self.raft.term(), Vec::new());
-        while let Some(it) = self
+        while let Some(mut it) = self
             .requests
             .renewals
             .confirming
@@ -271,6 +307,12 @@ impl Shard {
                     || it.lags_from <= now
                         && !self.settings.planted.has(Defect::RenewalAwaitsOtherEntries))
             {
+                self.state.keyspace.committed_revision()
+            } else if it.round <= confirmed
+                && let Some(earlier) = it.earlier.take_if(|it| it.commits.contains(&commit))
+            {
+                // As for a read, the confirmed round shows that no follower had completed a revocation.
+                it.result = Ok(earlier.renewed);
                 self.state.keyspace.committed_revision()
             } else {
                 kept.push(it);

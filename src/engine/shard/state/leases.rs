@@ -15,6 +15,7 @@
 //! was unrenewed for a whole TTL makes a renewal wait for a commit. A renewal clears a countdown in the background.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::time::Duration;
 
 use super::evaluate::{Recipient, WriteJob};
@@ -635,6 +636,21 @@ impl Shard {
                 };
                 Some(highest.max(index))
             })
+    }
+
+    /// Renews a lease whose revocation is not committed. Returns its TTL, and the commit indexes at which it still exists.
+    /// `None` if its time is over, or if a checkpoint would shorten it under a leader that lacks the revocation.
+    pub(in crate::shard) fn renew_revoked(
+        &mut self,
+        id: LeaseId,
+        steps: &mut Steps,
+    ) -> Option<(i64, Range<Index>)> {
+        let (end, lease) = self.state.keyspace.ending_lease_mut(id, steps)?;
+        let now_ms = self.leases.clock.now_ms();
+        (now_ms < lease.timer.ends_ms && !lease.has_checkpoint()).then(|| {
+            lease.timer.ends_ms = now_ms + millis(lease.ttl_seconds);
+            (lease.ttl_seconds, lease.logged()..end)
+        })
     }
 
     /// Begins the time of a lease that was granted just now.

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use kontiki_engine::base::LeaseId;
 use kontiki_engine::base::limits::SHARD_QUEUE_REQUESTS_MAX;
-use kontiki_engine::shard::event::{LeaseRequest, PeerMessage, Refusal, Request, WriteRequest};
+use kontiki_engine::shard::event::{
+    LeaseRequest, LeaseResponse, PeerMessage, Refusal, Request, Response, WriteRequest,
+};
 
 use crate::cluster::{Cluster, assert_renewed, renewal};
 use crate::driver::put;
@@ -55,7 +57,35 @@ fn renewal_passes_waiting_forwards() {
     assert!(ms < 10, "{ms} ms");
 }
 
-/// Goal: no response precedes the commit of a grant, of a revocation, or of the entry that clears a checkpoint. The
+/// Goal: a lease is renewed until its revocation is committed, so its stream goes on. An expired lease is not.
+#[test]
+fn stuck_revocation_holds_up_no_renewal() {
+    let mut cluster = Cluster::start(3, |_| {});
+    cluster.grant(2);
+    let leader = cluster.group.leader();
+    let abandoned = LeaseRequest::Grant {
+        id: LeaseId(8),
+        ttl_seconds: 2,
+    };
+    cluster.call(leader, abandoned).0.unwrap();
+    cluster.lose(|_, _, message| has_entries(message));
+    let revocation = cluster
+        .group
+        .ask(leader, LeaseRequest::Revoke(LeaseId(7)).into());
+    for id in [leader, cluster.group.followers()[0]].repeat(3) {
+        cluster.run(500);
+        assert_renewed(cluster.call(id, renewal_of(&[7, 99])).0);
+    }
+    let late = cluster.group.ask(leader, renewal_of(&[8]));
+    cluster.run(500);
+    cluster.heal();
+    let has_ended = |result| matches!(result, Ok(Response::Lease(LeaseResponse::KeptAlive(it))) if it[0].1 == 0);
+    assert!(has_ended(cluster.wait(leader, late).0));
+    cluster.wait(leader, revocation).0.unwrap();
+    assert!(has_ended(cluster.call(leader, renewal()).0));
+}
+
+/// Goal: no response precedes the commit of a grant, or of the entry that clears a checkpoint or revokes its lease. The
 /// leases last meanwhile.
 #[test]
 fn response_waits_for_the_entries_of_its_lease() {
