@@ -560,8 +560,8 @@ const _: () = assert!(4 * AUTH_BYTES_MAX <= CHECKPOINT_ROWS_BYTES_MAX);
 
 /// Size of its request or its response from which a write waits for its turn.
 pub const LARGE_WRITE_BYTES: u64 = 16 * KIB;
-/// Keys in the ranges of a write that are visited to estimate its response. The estimate is not sliced.
-pub const RESPONSE_ESTIMATE_KEYS_MAX: u32 = 1_024;
+/// Keys in ranges that are visited to estimate the responses to one batch of writes. The estimate is not sliced.
+pub const RESPONSE_ESTIMATE_KEYS_MAX: u32 = 16_384;
 /// Places above the limit of a queue of requests, for renewals and probes only.
 pub const URGENT_REQUESTS_MAX: usize = 16_384;
 

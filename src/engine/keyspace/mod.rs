@@ -198,8 +198,8 @@ impl Keyspace {
         record.map_or(0, |record| record.value().len() as u64)
     }
 
-    /// Returns the memory of a response with the committed keys of a range. Stops after `limit` keys, or when `visits`
-    /// are used up. A single key needs no visit.
+    /// Returns the memory of a response with the committed keys of a range. Stops after `limit` keys, deleted or not, or
+    /// when `visits` are used up. A single key needs no visit.
     pub(crate) fn range_bytes(
         &self,
         range: &request::KeyRange,
@@ -214,9 +214,8 @@ impl Keyspace {
             if limit == 0 || *visits == 0 {
                 return ControlFlow::Break(());
             }
-            *visits -= 1;
+            (*visits, limit) = (*visits - 1, limit - 1);
             if let Some(record) = versions.live_at(self.committed_revision()) {
-                limit -= 1;
                 size += size_of::<request::KeyValue>() + key.bytes().len() + record.value().len();
             }
             ControlFlow::Continue(())

@@ -63,8 +63,8 @@ use self::storage::Storage;
 pub use self::storage::checkpoints;
 use self::storage::checkpoints::CheckpointLimits;
 use crate::base::limits::{
-    RECLAIM_UNPAID_CHANGES_MAX, SHARD_QUEUE_REQUESTS_MAX, SLICE_AWAITED_CHECKPOINT_STEPS,
-    SLICE_CHECKPOINT_STEPS, SLICE_READS_STEPS, SLICE_RECLAIM_STEPS,
+    RECLAIM_UNPAID_CHANGES_MAX, RESPONSE_ESTIMATE_KEYS_MAX, SHARD_QUEUE_REQUESTS_MAX,
+    SLICE_AWAITED_CHECKPOINT_STEPS, SLICE_CHECKPOINT_STEPS, SLICE_READS_STEPS, SLICE_RECLAIM_STEPS,
 };
 use crate::base::planted::{Defect, Planted};
 use crate::base::{Feature, FeatureLevel, Incarnation, Index, Instant, MemberId, ShardId, Term};
@@ -304,11 +304,12 @@ impl Shard {
         self.requests.pending.now = now;
         match event {
             Event::Requests(batch) => {
+                let mut visits = RESPONSE_ESTIMATE_KEYS_MAX;
                 for request in batch.drain(..) {
                     if self.concerns_all_shards(&request) {
                         self.spread(request);
                     } else {
-                        self.take_in_turn(request, &mut effects.answers, now);
+                        self.take_in_turn(request, &mut visits, &mut effects.answers, now);
                     }
                 }
             }

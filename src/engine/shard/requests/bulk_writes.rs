@@ -209,13 +209,14 @@ impl Shard {
     pub(in crate::shard) fn take_in_turn(
         &mut self,
         request: ClientRequest,
+        visits: &mut u32,
         answers: &mut Vec<Answer>,
         now: Instant,
     ) {
         let large_bytes = self.requests.bulk.limits.large_bytes;
         // After its evaluation, a write can no longer wait for the memory of its response.
         if let (Some(0), Request::Write(write)) = (request.booked_bytes, &request.request)
-            && let size = returned_bytes(write, &self.state.keyspace)
+            && let size = returned_bytes(write, &self.state.keyspace, visits)
             && size >= large_bytes
         {
             let refusal = Refusal::NeedsRoom(size.min(WRITE_RESPONSE_BYTES_MAX) as u32);

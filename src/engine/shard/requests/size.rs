@@ -5,7 +5,6 @@ use bytes::Bytes;
 
 use super::pending::PendingRequest;
 use super::writes::QueuedWrite;
-use crate::base::limits::RESPONSE_ESTIMATE_KEYS_MAX;
 use crate::keyspace::Keyspace;
 use crate::keyspace::request::{
     Compare, CompareTarget, KeyRange, KeyValue, PutRequest, RequestOp, ResponseOp, TxnRequest,
@@ -49,10 +48,9 @@ pub fn request_bytes(request: &WriteRequest) -> u64 {
     }
 }
 
-/// Estimates the bytes of stored values in the response to a write. Long ranges count only in part.
+/// Estimates the bytes of stored values in the response to a write. Ranges count until `visits` are used up.
 #[must_use]
-pub fn returned_bytes(request: &WriteRequest, keyspace: &Keyspace) -> u64 {
-    let visits = &mut { RESPONSE_ESTIMATE_KEYS_MAX };
+pub fn returned_bytes(request: &WriteRequest, keyspace: &Keyspace, visits: &mut u32) -> u64 {
     match request {
         WriteRequest::Put(put) if put.prev_kv => keyspace.value_bytes(&put.key),
         WriteRequest::DeleteRange(deletion) if deletion.prev_kv => {
