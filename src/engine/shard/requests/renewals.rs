@@ -10,7 +10,7 @@
 //!                '---------+-> clearing: an entry must clear a checkpoint
 //! ```
 //!
-//! A response needs a majority that has confirmed the leader, and the commit of the entries about its leases. It shows
+//! A response needs a majority that has confirmed the leader, and the commit of the entries that it relies on. It shows
 //! no key, so it waits for no apply, and only briefly for other entries.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -21,6 +21,7 @@ use super::origin::{Origin, Outgoing};
 use super::pending::{Awaits, RequestKey};
 use crate::base::limits::{
     RENEWAL_LAG_MAX, SHARD_FORWARD_OVERDUE, SHARD_QUEUE_REQUESTS_MAX, SHARD_RENEWED_LEASES_MAX,
+    SLICE_STEPS_MAX,
 };
 use crate::base::planted::Defect;
 use crate::base::{Feature, Index, Instant, LeaseId, MemberId};
@@ -232,7 +233,7 @@ impl Shard {
         let earlier = result
             .as_ref()
             .ok()
-            .and_then(|renewed| self.before_revocations(renewed, steps));
+            .and_then(|renewed| self.before_revocations(renewed));
         let mut round = self.raft.read();
         if self.settings.planted.has(Defect::RenewalUnconfirmed) {
             round = Round::default();
@@ -249,12 +250,10 @@ impl Shard {
         });
     }
 
-    fn before_revocations(
-        &mut self,
-        renewed: &[(LeaseId, i64)],
-        steps: &mut Steps,
-    ) -> Option<BeforeRevocations> {
+    fn before_revocations(&mut self, renewed: &[(LeaseId, i64)]) -> Option<BeforeRevocations> {
         renewed.iter().find(|(_, ttl)| *ttl == 0)?;
+        // The same search has just been charged to the slice, which may have no steps left.
+        let steps = &mut Steps::new(SLICE_STEPS_MAX);
         let (mut renewed, mut commits) = (renewed.to_vec(), Index(0)..self.raft.last_index());
         for (id, ttl) in &mut renewed {
             let relies_on = if *ttl == 0
