@@ -230,9 +230,12 @@ fn endless_outage_changes_nothing() {
     }
     let target = bed.group.home().join("salvaged");
     let salvage = ["recover", "--salvage", target.to_str().expect("text")];
-    for words in [&["verify"][..], &["recover", "--accept-cut"], &salvage] {
-        check(SEGMENT, &|| bed.offline(words, 1, PROBE_FAILED));
-    }
+    check(SEGMENT, &|| {
+        bed.offline(&["recover", "--accept-cut"], 1, PROBE_FAILED)
+    });
+    // These only read, and must work on a disk that takes no probe.
+    check(SEGMENT, &|| bed.offline(&["verify"], 1, "Check the disk"));
+    check(SEGMENT, &|| bed.offline(&salvage, 0, "the unreadable page"));
     check(checkpoint, &|| {
         assert_eq!(damaged_checkpoint(&checkpoints), None)
     });
