@@ -221,12 +221,18 @@ func pause(target role, length time.Duration) fault {
 // restart starts the member again some time after the signal. A member that is still running then is killed: etcd waits for
 // open streams, and would be down for longer than Kontiki.
 func restart(target role, signal syscall.Signal, length time.Duration) fault {
+	return restartWithGrace(target, signal, length, length)
+}
+
+// restartWithGrace kills a member that still runs after the grace period.
+func restartWithGrace(target role, signal syscall.Signal, length, grace time.Duration) fault {
 	return onMember(signal.String(), target, length, func(s *side, number int) {
 		m := s.members[number]
 		s.checkRunning(number)
 		m.Signal(signal)
-		time.Sleep(length)
+		time.Sleep(grace)
 		m.Kill(s.t)
+		time.Sleep(length - grace)
 		m.Relaunch(s.t)
 	})
 }
