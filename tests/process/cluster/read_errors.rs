@@ -234,8 +234,8 @@ fn endless_outage_changes_nothing() {
         bed.offline(&["recover", "--accept-cut"], 1, PROBE_FAILED)
     });
     // These only read, and must work on a disk that takes no probe.
-    check(SEGMENT, &|| bed.offline(&["verify"], 1, "Check the disk"));
-    check(SEGMENT, &|| bed.offline(&salvage, 0, "the unreadable page"));
+    check(SEGMENT, &|| bed.offline(&["verify"], 1, "shard-0/wal"));
+    check(SEGMENT, &|| bed.offline(&salvage, 0, "a part of the log"));
     check(checkpoint, &|| {
         assert_eq!(damaged_checkpoint(&checkpoints), None)
     });
