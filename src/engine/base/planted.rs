@@ -124,7 +124,7 @@ pub enum Defect {
     ForwardNotResent,
     /// A leader accepts a late forward although it has told the follower to send the write again.
     ResentForwardAppliedTwice,
-    /// A write whose response had no room on the link is answered, and also stays a sent forward.
+    /// After a full link drops a response, the follower answers the write but keeps its forward.
     LostResponseOwnedTwice,
     /// A stream holds its renewals until it has the response to the last.
     RenewalHeldByStream,

@@ -19,7 +19,7 @@ use crate::raft::Body;
 
 /// Bytes that a message counts for beside its variable parts: header of the frame and small fields.
 const FIXED_BYTES: usize = FRAME_HEADER_BYTES + 96;
-// Forwards in flight count for no more here than in the shard, whose bound is lower than the connection's.
+// A forward must not weigh more here than in the shard, so that the shard's lower bound applies first.
 const _: () = assert!(FIXED_BYTES as u64 <= REQUEST_OVERHEAD_BYTES);
 
 /// Messages that share a connection. Each path has its own connection, so that small messages never wait for large

@@ -34,7 +34,7 @@ impl RenewalStream {
         has_room
     }
 
-    /// Returns the leases of the next request, whose ticket must have `number`. No open request may have that number.
+    /// Returns the leases of the next request. Its ticket must have `number`, which no open request may use.
     pub fn next_request(&mut self, number: u32) -> Option<Vec<LeaseId>> {
         let count = self.arrived.len().min(KEEP_ALIVES_AT_ONCE);
         if count == 0 {

@@ -161,7 +161,7 @@ impl BulkWrites {
         }
     }
 
-    /// Responds to the waiting writes whose clients have given up.
+    /// Rejects waiting writes that are cancelled or past their deadline.
     pub(crate) fn expire(&mut self, answers: &mut Vec<Answer>, now: Instant) {
         let late = self.waiting.iter().filter(|(_, it)| it.0.is_abandoned(now));
         for turn in Vec::from_iter(late.map(|(turn, _)| turn)) {
@@ -228,7 +228,7 @@ impl Shard {
         }
     }
 
-    /// Takes the writes whose turn it is, or all of them.
+    /// Admits waiting writes until the window is full. `takes_all` ignores the window.
     pub(in crate::shard) fn take_bulk_writes(&mut self, takes_all: bool, now: Instant) {
         while (takes_all || self.requests.bulk.is_due())
             && let Some(request) = self.requests.bulk.pop(now)
