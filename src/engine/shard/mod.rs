@@ -312,6 +312,7 @@ impl Shard {
                         self.take_in_turn(request, &mut visits, &mut effects.answers, now);
                     }
                 }
+                self.take_bulk_writes(false, now);
             }
             Event::Answered(answer) => self.shard_answered(answer),
             Event::CommitDurable(commit) => {
@@ -395,7 +396,7 @@ impl Shard {
             Event::CheckpointRoom(has_room) => {
                 self.storage.space.lacks_checkpoint = !has_room;
             }
-            Event::Continue => {}
+            Event::Continue => self.take_bulk_writes(false, now),
             Event::HandOver => {
                 self.group.preference.is_leaving = true;
                 // Refused unless it leads, a successor exists and no hand-over is under way.
@@ -542,7 +543,6 @@ impl Shard {
     /// Writes, reads, reclaim and checkpoints share the turn, so none stops the others for longer than a turn.
     fn upkeep(&mut self, now: Instant, steps: &mut Steps, effects: &mut Effects) {
         self.flush_consensus(now);
-        self.take_bulk_writes(false, now);
         self.identify_waiting();
         let [for_reclaim, for_checkpoint, for_reads] = self.reserve_steps(steps);
         self.advance_head(now, steps);

@@ -229,6 +229,8 @@ impl Shard {
     }
 
     /// Admits waiting writes until the window is full. `takes_all` ignores the window.
+    ///
+    /// Other events than requests and `Continue` admit none: the small responses of their turn would wait for its copies.
     pub(in crate::shard) fn take_bulk_writes(&mut self, takes_all: bool, now: Instant) {
         while (takes_all || self.requests.bulk.is_due())
             && let Some(request) = self.requests.bulk.pop(now)
