@@ -17,7 +17,10 @@ use crate::config::FlagValues;
 use crate::driver::demand::Demand;
 use crate::driver::leaders::Leaders;
 use crate::io::spread::Loads;
-use crate::limits::{EDGE_CONNECTIONS_DEFAULT, EDGE_CORE_HELD_BYTES_DEFAULT, EDGE_STREAMS_DEFAULT};
+use crate::limits::{
+    EDGE_CONNECTIONS_DEFAULT, EDGE_CORE_HELD_BYTES_DEFAULT, EDGE_STREAMS_DEFAULT,
+    GATEWAY_INLINE_BYTES_MAX,
+};
 use crate::observe::audit::AuditLog;
 use crate::observe::busy::Samples;
 use crate::observe::console::Console;
@@ -63,6 +66,8 @@ pub struct EdgeConfig {
     pub held_bytes_max: u64,
     /// Memory that they hold.
     pub memory: Arc<ClientMemory>,
+    /// Size up to which a core converts JSON itself.
+    pub inline_bytes_max: usize,
     /// `--grpc-keepalive-min-time`: clients that ping more often than this are sent away.
     pub keepalive_min_time: Duration,
     /// `--grpc-keepalive-interval`: a silent client is pinged after this.
@@ -118,6 +123,7 @@ impl Default for EdgeConfig {
             loads: Arc::default(),
             held_bytes_max: EDGE_CORE_HELD_BYTES_DEFAULT,
             memory: Arc::default(),
+            inline_bytes_max: GATEWAY_INLINE_BYTES_MAX,
             keepalive_min_time: Duration::from_secs(5),
             keepalive_interval: Duration::from_secs(2 * 60 * 60),
             keepalive_timeout: Duration::from_secs(20),

@@ -32,7 +32,7 @@ use crate::io::clock;
 use crate::io::placement;
 use crate::limits::{
     CORE_DESCRIPTORS, EDGE_CONNECTIONS_DEFAULT, EDGE_CORE_HELD_BYTES_DEFAULT,
-    EDGE_HELD_BUDGET_DIVISOR, EDGE_STREAMS_DEFAULT,
+    EDGE_HELD_BUDGET_DIVISOR, EDGE_STREAMS_DEFAULT, GATEWAY_INLINE_BYTES_MAX,
 };
 use crate::rpc::{
     Allowed, AuditLog, Backups, EdgeConfig, Loads, Metrics, MigrationSource, SignedTokens,
@@ -189,6 +189,7 @@ pub(super) fn edge_config(
         metrics: Arc::new(metrics),
         audit,
         samples: Arc::default(),
+        inline_bytes_max: GATEWAY_INLINE_BYTES_MAX,
         keepalive_min_time: config.keepalive.min_time,
         keepalive_interval: config.keepalive.interval.unwrap_or(NEVER),
         keepalive_timeout: config.keepalive.timeout.unwrap_or(NEVER),

@@ -54,7 +54,7 @@ impl Sink for Buffer {
 
 pub(super) struct Exchange {
     pub(super) method: Method,
-    edge: Rc<Edge>,
+    pub(super) edge: Rc<Edge>,
     /// Has one call, in slot 0.
     calls: Calls<Buffer>,
     /// Timer for the next look at a stream, which may have lost its leader, or at a read that waits for memory.

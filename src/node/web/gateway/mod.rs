@@ -25,7 +25,7 @@ use super::http::Page;
 use super::pages::{PageRequest, Reply};
 use crate::calls::edge::Edge;
 use crate::io::pool::Pool;
-use crate::limits::{GATEWAY_CALL_BYTES, GATEWAY_INLINE_BYTES_MAX, GATEWAY_PIECE_BYTES};
+use crate::limits::{GATEWAY_CALL_BYTES, GATEWAY_PIECE_BYTES};
 
 pub(crate) static CONVERTING: Pool = Pool::new("json");
 
@@ -123,7 +123,7 @@ async fn convert_part(
 ) -> Result<(Converter, Bytes), Status> {
     let size = part.len();
     let work = move || converter.convert(&part).map(|text| (converter, text));
-    let converted = convert(size, work).await;
+    let converted = convert(&exchange.edge, size, work).await;
     converted.map_err(|reason| exchange.undelivered(reason))
 }
 
@@ -172,7 +172,10 @@ async fn open(
 
 async fn requests(edge: &Edge, method: Method, text: Bytes) -> Result<Bytes, Status> {
     let limit = edge.config.transaction_operations_max;
-    convert(text.len(), move || json::requests(method, &text, limit)).await
+    convert(edge, text.len(), move || {
+        json::requests(method, &text, limit)
+    })
+    .await
 }
 
 /// Text that the client has not got, and the call unless it has failed.
@@ -197,7 +200,10 @@ async fn next_text(exchange: &mut Exchange) -> Result<Option<Bytes>, Status> {
         return Ok(None);
     };
     let method = exchange.method;
-    let text = convert(message.len(), move || json::response(method, message)).await;
+    let text = convert(&exchange.edge, message.len(), move || {
+        json::response(method, message)
+    })
+    .await;
     let text = text.map_err(|reason| exchange.undelivered(reason))?;
     exchange.hold(text.len())?;
     Ok(Some(text))
@@ -205,10 +211,11 @@ async fn next_text(exchange: &mut Exchange) -> Result<Option<Bytes>, Status> {
 
 /// Does work on `size_bytes` of text, on a background thread if it would hold up the core.
 pub(crate) async fn convert<T: Send + 'static>(
+    edge: &Edge,
     size_bytes: usize,
     work: impl FnOnce() -> Result<T, Status> + Send + 'static,
 ) -> Result<T, Status> {
-    if size_bytes <= GATEWAY_INLINE_BYTES_MAX {
+    if size_bytes <= edge.config.inline_bytes_max {
         return work();
     }
     CONVERTING

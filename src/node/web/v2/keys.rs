@@ -67,7 +67,7 @@ impl Call {
             self.edge.clock.wall(),
             self.edge.config.request_size_bytes_max,
         );
-        let parsed = convert(form.len(), move || {
+        let parsed = convert(&self.edge, form.len(), move || {
             let request = KeysRequest {
                 verb,
                 is_head,
@@ -328,7 +328,7 @@ impl Wait {
                 .map(|event| v2::event_line(event, false, wall))
                 .collect())
         };
-        let lines: Option<String> = convert(size_bytes, lines).await.ok();
+        let lines: Option<String> = convert(&self.call.edge, size_bytes, lines).await.ok();
         self.held
             .set(self.own_bytes + lines.as_ref().map_or(0, String::len));
         lines

@@ -38,7 +38,7 @@ fn keyspace() -> Keyspace {
     keyspace
 }
 
-fn put_keys(keyspace: &mut Keyspace, numbers: std::ops::Range<usize>) {
+pub(super) fn put_keys(keyspace: &mut Keyspace, numbers: std::ops::Range<usize>) {
     let puts = numbers.map(|number| Effect::Put {
         key: format!("{number:05}").into(),
         value: vec![(number % 7) as u8; VALUE_BYTES].into(),
@@ -53,7 +53,7 @@ fn put_keys(keyspace: &mut Keyspace, numbers: std::ops::Range<usize>) {
     keyspace.commit(index);
 }
 
-fn read(keyspace: &mut Keyspace, request: Request) -> Result<Response, Refusal> {
+pub(super) fn read(keyspace: &mut Keyspace, request: Request) -> Result<Response, Refusal> {
     Ok(match request {
         Request::Read(ReadRequest::Range(range)) => {
             let mut job = RangeJob::new(keyspace, range)?;

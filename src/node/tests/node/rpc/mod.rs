@@ -8,6 +8,7 @@ mod http1;
 mod outcomes;
 mod overload;
 mod recipes;
+mod seeded;
 mod sockets;
 mod support;
 mod tokens;

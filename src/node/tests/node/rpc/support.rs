@@ -2,6 +2,7 @@
 //! loop that a test writes as a closure from requests to answers.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
@@ -18,7 +19,7 @@ use kontiki_engine::shard::event::{
 };
 use kontiki_node::driver::router::{Doorbell, Outbound, Router};
 use kontiki_node::limits::EDGE_PIECE_PAUSE;
-use kontiki_node::rpc::{Clock, Edge, EdgeConfig, serve_connection};
+use kontiki_node::rpc::{Client, Clock, Edge, EdgeConfig, serve_connection};
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::task::JoinHandle;
@@ -33,15 +34,21 @@ pub(crate) const IDENTITY: Identity = Identity {
 #[derive(Default)]
 pub(crate) struct HandClock {
     now: Cell<u64>,
-    sleepers: Rc<RefCell<Vec<Waker>>>,
+    /// Wakers by the end and the number of their timer.
+    sleepers: RefCell<BTreeMap<(u64, u64), Waker>>,
+    timers: Cell<u64>,
 }
 
 impl HandClock {
-    /// Moves time and wakes whoever sleeps.
+    /// Moves time and fires the timers that are due.
     pub(crate) fn advance(&self, span: Duration) {
         self.now
             .set(self.now.get() + u64::try_from(span.as_nanos()).unwrap());
-        for waker in self.sleepers.borrow_mut().drain(..) {
+        let later = self
+            .sleepers
+            .borrow_mut()
+            .split_off(&(self.now.get() + 1, 0));
+        for waker in self.sleepers.replace(later).into_values() {
             waker.wake();
         }
     }
@@ -62,11 +69,15 @@ impl Clock for SharedClock {
     fn sleep(&self, span: Duration) -> Pin<Box<dyn Future<Output = ()>>> {
         let clock = Rc::clone(&self.0);
         let until = self.now() + span;
+        let number = clock.timers.replace(clock.timers.get() + 1);
         Box::pin(std::future::poll_fn(move |cx| {
             if clock.now.get() >= until.0 {
                 return Poll::Ready(());
             }
-            clock.sleepers.borrow_mut().push(cx.waker().clone());
+            clock
+                .sleepers
+                .borrow_mut()
+                .insert((until.0, number), cx.waker().clone());
             Poll::Pending
         }))
     }
@@ -167,8 +178,16 @@ impl Core {
 
     /// A raw connection: the client's end, and the server's task.
     pub(crate) fn connect(&self, buffer_bytes: usize) -> (DuplexStream, JoinHandle<()>) {
+        self.connect_as(Client::default(), buffer_bytes)
+    }
+
+    pub(crate) fn connect_as(
+        &self,
+        known: Client,
+        buffer_bytes: usize,
+    ) -> (DuplexStream, JoinHandle<()>) {
         let (client, server) = tokio::io::duplex(buffer_bytes);
-        let serve = serve_connection(Socket(server), Rc::clone(&self.edge), Default::default());
+        let serve = serve_connection(Socket(server), Rc::clone(&self.edge), known);
         let task = tokio::task::spawn_local(async { drop(serve.await) });
         (client, task)
     }
