@@ -195,6 +195,9 @@ pub struct Connection<F> {
     /// Reason why no further stream can be opened.
     pub(crate) farewell: Option<Farewell>,
     pub(crate) ping_rule: PingRule,
+    /// Set from a [`Connection::probe`] until its response.
+    pub(crate) awaits_pong: bool,
+    pub(crate) has_pong: bool,
     /// Set if a stream was sent something since the last ping of the peer.
     pub(crate) responded: bool,
     /// Set if a stream was sent something between the peer's last two pings.
@@ -278,6 +281,8 @@ impl<F: Fields> Connection<F> {
             finishes_early: false,
             farewell: None,
             ping_rule: PingRule::default(),
+            awaits_pong: false,
+            has_pong: false,
             responded: false,
             had_responded: false,
             resets_left: Allowance::new(settings.resets, now),
@@ -366,6 +371,23 @@ impl<F: Fields> Connection<F> {
     pub fn ping(&mut self) {
         frame::put_header(&mut self.out, 8, kind::PING, 0, 0);
         self.out.extend_from_slice(&[0; 8]);
+    }
+
+    /// Sends a ping, unless the last one has no response yet.
+    pub fn probe(&mut self) {
+        if !std::mem::replace(&mut self.awaits_pong, true) {
+            self.ping();
+        }
+    }
+
+    #[must_use]
+    pub fn awaits_pong(&self) -> bool {
+        self.awaits_pong
+    }
+
+    /// Returns whether a ping has got its response since the last call.
+    pub fn take_pong(&mut self) -> bool {
+        std::mem::take(&mut self.has_pong)
     }
 
     /// Ends all streams after the loss of the connection. Returns them with their tokens, oldest first.

@@ -505,6 +505,7 @@ impl<F: Fields> Connection<F> {
             return Err(wrong_size());
         }
         if frame.has(flag::ACK) {
+            (self.awaits_pong, self.has_pong) = (false, true);
             if self.phase == Phase::Finishing && frame.payload == LAST_PING {
                 frame::put_goaway(&mut self.out, self.last_stream, Reason::NO_ERROR, "");
                 self.phase = Phase::Finished;

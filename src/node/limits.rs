@@ -20,6 +20,8 @@ pub const EDGE_CURSOR_PAGES_BYTES_MAX: u64 = 64 * MIB;
 pub const EDGE_LARGE_BYTES: usize = 4 * KIB as usize;
 /// Time between two attempts to get memory that other cores may have freed.
 pub const EDGE_MEMORY_RETRY: Duration = Duration::from_millis(10);
+/// Time for which the uploads of a connection may stand still before its waiting requests borrow memory.
+pub const EDGE_LOAN_DELAY: Duration = Duration::from_millis(50);
 /// Lines about slow requests of one core: one in this time.
 pub const EDGE_SLOW_LOG_INTERVAL: Duration = Duration::from_secs(1);
 /// Lines about requests that a core refuses for want of room: one in this time.
@@ -99,6 +101,8 @@ pub const EDGE_FIRST_BYTES_MS_MAX: u64 = 20_000;
 pub const EDGE_STALL_MS_MAX: u64 = 60_000;
 /// Shorter time without progress while other clients need the memory of the stalled response or connection.
 pub const EDGE_STALL_MS_SHORT: u64 = 5_000;
+/// Bytes that count as progress.
+pub const EDGE_PROGRESS_BYTES_MIN: usize = KIB as usize;
 /// From the start of a shutdown to the end of the last call.
 pub const EDGE_DRAIN_MS_MAX: u64 = 5_000;
 /// Interval at which a connection with calls in flight checks their deadlines.
@@ -194,9 +198,7 @@ pub const WATCHES_PER_STREAM_MAX: usize = 1 << 20;
 pub const WATCH_LEADER_LOOK: Duration = Duration::from_secs(1);
 /// Memory that the events of one core may take even if the watches themselves fill their share. Soft by one response.
 pub const WATCH_CORE_BYTES_MIN: usize = 2 * MIB as usize;
-/// Time for which a client may read nothing before its watches lose their pins. If their share is full, its stream ends.
-pub const WATCH_STALL_MAX: Duration = Duration::from_secs(5);
-/// Divisor for the part of that share that events leave free for new watches.
+/// Divisor for the part of their share that events leave free for new watches.
 pub const WATCH_RESERVE_DIVISOR: u64 = 8;
 /// Time for which the watches of a stream may lag before they lose their pins. A compaction may then cancel them.
 pub const WATCH_PINNED_MAX: Duration = Duration::from_mins(1);
@@ -205,7 +207,5 @@ pub const WATCH_PINNED_MAX: Duration = Duration::from_mins(1);
 
 /// Pause before a wait asks again after an overload.
 pub const V2_WAIT_PAUSE: Duration = Duration::from_millis(100);
-/// Size of the directories that a core lists at one time. A single listing counts for a quarter of it at most.
-pub const V2_LISTINGS_BYTES_MAX: usize = 64 * MIB as usize;
 /// Basic credentials for which a core remembers the check of the password.
 pub const V2_LOGINS_MAX: usize = 1_024;

@@ -144,6 +144,7 @@ impl Cluster {
         Some(ClientRequest {
             booked_bytes: may_book.then_some(0),
             interest: None,
+            group: 0,
             caller: Caller::Anonymous,
             ticket,
             deadline,
@@ -178,6 +179,7 @@ impl Cluster {
             let booked = ClientRequest {
                 booked_bytes: Some(size),
                 interest: None,
+                group: 0,
                 caller: Caller::Anonymous,
                 ticket: answer.ticket,
                 deadline: self.asked[&operation].deadline,

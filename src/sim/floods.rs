@@ -59,6 +59,7 @@ impl Cluster {
                 false => put(VALUE_BYTES).into(),
             };
             if let Some(mut request) = self.begin_call(number, request, "flood", false) {
+                request.group = request.ticket.connection % 2;
                 calls.extend(cancels.then(|| request.make_cancellable()));
                 self.submit(number, request)?;
             }

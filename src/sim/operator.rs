@@ -372,6 +372,7 @@ impl Cluster {
         let request = ClientRequest {
             booked_bytes: None,
             interest: None,
+            group: 0,
             caller: Caller::Anonymous,
             ticket: Ticket {
                 core: OPERATOR_CORE,

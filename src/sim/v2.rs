@@ -231,6 +231,7 @@ impl Cluster {
         let request = ClientRequest {
             booked_bytes: None,
             interest: None,
+            group: 0,
             ticket,
             deadline: member.clock.read(self.now) + self.conditions.patience,
             caller: Caller::Anonymous,

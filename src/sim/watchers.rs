@@ -422,6 +422,7 @@ impl Cluster {
                 requests.push(ClientRequest {
                     booked_bytes: None,
                     interest: None,
+                    group: 0,
                     caller: Caller::Member,
                     ticket,
                     deadline,

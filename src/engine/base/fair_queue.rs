@@ -1,15 +1,18 @@
 //! Queue in which senders take turns by bytes.
 //!
 //! Each class of size counts as a flow of its own. So the smaller items of a sender pass its larger ones, and no item
-//! starves.
+//! starves. The senders of a group share one turn.
 
 use std::collections::BTreeMap;
 
 /// Place in a queue: the bytes that the item's flow will have sent, and the number of its arrival.
 pub type Turn = (u64, u64);
 
-/// Sender and class of size.
-type Flow = (u64, u32);
+/// Group, class of size, and sender.
+type Flow = (u32, u32, u64);
+
+/// Senders of a group that are counted for its turn.
+const GROUP_SENDERS_MAX: usize = 256;
 
 pub struct FairQueue<T> {
     items: BTreeMap<Turn, (Flow, T)>,
@@ -32,10 +35,18 @@ impl<T> Default for FairQueue<T> {
 }
 
 impl<T> FairQueue<T> {
-    pub fn push(&mut self, sender: u64, size: u64, item: T) -> Turn {
-        let flow = (sender, size_class(size));
+    pub fn push(&mut self, (group, sender): (u32, u64), size: u64, item: T) -> Turn {
+        let class = size_class(size);
+        let flow = (group, class, sender);
+        let senders = self
+            .flows
+            .range((group, class, 0)..=(group, class, u64::MAX));
+        let others = senders
+            .take(GROUP_SENDERS_MAX)
+            .filter(|it| *it.0 != flow)
+            .count();
         let last = self.flows.entry(flow).or_insert(self.served);
-        *last += size;
+        *last += size * (1 + others as u64);
         self.arrivals += 1;
         let turn = (*last, self.arrivals);
         self.items.insert(turn, (flow, item));
@@ -84,13 +95,29 @@ mod tests {
     #[test]
     fn takes_turns_by_bytes() {
         let mut queue = FairQueue::default();
-        let turns = ['A', 'B', 'C'].map(|item| queue.push(1, 100, item));
-        queue.push(2, 100, 'X');
+        let turns = ['A', 'B', 'C'].map(|item| queue.push((1, 1), 100, item));
+        queue.push((2, 2), 100, 'X');
         for item in ['a', 'b', 'c'] {
-            queue.push(1, 40, item);
+            queue.push((1, 1), 40, item);
         }
         assert_eq!(queue.remove(turns[2]), Some('C'));
         let order = String::from_iter(std::iter::from_fn(|| queue.pop()));
         assert_eq!((&*order, queue.flows.len()), ("abAXcB", 0));
+    }
+
+    /// Goal: a group gains no turns by its number of senders.
+    #[test]
+    fn senders_of_a_group_share_a_turn() {
+        let mut queue = FairQueue::default();
+        for sender in (0..20).map(|number| (1, number)).chain([(2, 0); 2]) {
+            queue.push(sender, 100, sender);
+        }
+        let mut turns = [0; 3];
+        for _ in 0..1_000 {
+            let sender = queue.pop().unwrap();
+            turns[sender.0 as usize] += 1;
+            queue.push(sender, 100, sender);
+        }
+        assert!((450..550).contains(&turns[2]), "{turns:?}");
     }
 }

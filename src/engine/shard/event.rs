@@ -147,6 +147,7 @@ impl Question {
         ClientRequest {
             booked_bytes: None,
             interest: None,
+            group: 0,
             ticket,
             deadline: self.deadline,
             caller: self.caller,

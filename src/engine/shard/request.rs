@@ -50,6 +50,8 @@ pub struct ClientRequest {
     pub booked_bytes: Option<u32>,
     /// Token of [`ClientRequest::make_cancellable`].
     pub interest: Option<Weak<()>>,
+    /// Hash of the client's address and user. Large writes take turns by it, and then by connection.
+    pub group: u32,
 }
 
 impl ClientRequest {

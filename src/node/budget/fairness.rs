@@ -3,20 +3,17 @@
 //! The last quarter of a share is a reserve. A request must leave a part of it free, which grows with the bytes of its
 //! connection, its address and its user, and with its own size. So a lighter client always finds room.
 
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::hash::{BuildHasher, Hash};
-use std::net::IpAddr;
-use std::rc::Rc;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::task::Waker;
 
 use foldhash::quality::FixedState;
 
-use super::{Budget, Held, Share, Urgency};
+use super::waiter::Room;
+use super::{Held, Share, Urgency};
 
 /// Groups of clients. Addresses and names whose hashes collide share a group.
-const GROUPS: usize = 1_024;
+pub(super) const GROUPS: usize = 1_024;
 /// Step in which the bytes of a connection count for its groups, so that a small call writes no shared memory.
 pub(crate) const GROUP_STEP_BYTES: usize = 16 << 10;
 
@@ -25,11 +22,20 @@ pub(crate) const GROUP_STEP_BYTES: usize = 16 << 10;
 pub(crate) struct Groups([u16; 2]);
 
 impl Groups {
-    pub(crate) fn of(address: Option<IpAddr>, name: Option<&str>) -> Groups {
+    pub(crate) fn of(address: Option<SocketAddr>, name: Option<&str>) -> Groups {
         fn place(value: impl Hash) -> u16 {
             (FixedState::default().hash_one(value) % GROUPS as u64) as u16
         }
-        Groups([place(address), place(name)])
+        Groups([place(address.map(|it| it.ip())), place(name)])
+    }
+
+    pub(super) fn address(self) -> usize {
+        self.0[0].into()
+    }
+
+    /// Returns one number for the pair.
+    pub(crate) fn number(self) -> u32 {
+        u32::from(self.0[0]) << 16 | u32::from(self.0[1])
     }
 }
 
@@ -50,9 +56,9 @@ impl Held {
         self
     }
 
-    /// Returns an empty booking of the same client in the same share.
-    pub(crate) fn sibling(&self) -> Held {
-        let mut held = self.budget.hold(self.share);
+    /// Returns an empty booking of the same client.
+    pub(crate) fn sibling(&self, share: Share) -> Held {
+        let mut held = self.budget.hold(share);
         held.groups = self.groups;
         held
     }
@@ -69,8 +75,7 @@ impl Held {
         self.has_fair_room_beside(u64::MAX, more)
     }
 
-    /// Returns the same, but counts at most `own_bytes_max` of the connection against it.
-    pub(crate) fn has_fair_room_beside(&self, own_bytes_max: u64, more: u64) -> bool {
+    fn has_fair_room_beside(&self, own_bytes_max: u64, more: u64) -> bool {
         let (budget, share) = (&self.budget, self.share);
         let reserve = budget.reserve_bytes(share);
         let margin = (4 * own_bytes_max.min(self.bytes() as u64)).min(reserve / 2)
@@ -85,10 +90,15 @@ impl Held {
         budget.admits(share, more + margin, urgency)
     }
 
-    /// Returns whether no connection that is as light as this one waits for the share.
-    pub(crate) fn may_pass_line(&self) -> bool {
-        let line = self.budget.lines.of(self.share).borrow();
-        line.keys().next().is_none_or(|first| self.rank() < first.0)
+    /// Tests for room for a client that can wait. Counts at most `own_bytes_max` of the connection against it.
+    pub(crate) fn room(&self, own_bytes_max: u64, size: u64) -> Room {
+        let (budget, share) = (&self.budget, self.share);
+        let fits = match share {
+            Share::Sorts => budget.admits(share, size, Urgency::Low),
+            // The limit is soft, so that a very large call need not wait for an empty share.
+            _ => self.has_fair_room_beside(own_bytes_max, size.min(budget.reserve_bytes(share))),
+        };
+        if fits { Room::Free } else { Room::ShareFull }
     }
 
     pub(super) fn count_for_groups(&self, before: usize, now: usize) {
@@ -112,80 +122,8 @@ impl Held {
     }
 
     /// Connections within a factor of two are equal, and so take turns.
-    fn rank(&self) -> u32 {
+    pub(super) fn rank(&self) -> u32 {
         ((self.bytes() as u64 + self.groups_weight()) / GROUP_STEP_BYTES as u64 + 1).ilog2()
-    }
-}
-
-/// Wakers of waiting connections, by rank and then by arrival.
-type Line = RefCell<BTreeMap<(u32, u64), Option<Waker>>>;
-
-/// Connections of one core that wait for memory, by share.
-#[derive(Default)]
-pub(super) struct Lines {
-    lines: [Line; Share::COUNT],
-    arrivals: Cell<u64>,
-}
-
-impl Lines {
-    fn of(&self, share: Share) -> &Line {
-        &self.lines[share as usize]
-    }
-
-    pub(super) fn wake_first(&self, share: Share) {
-        let mut line = self.of(share).borrow_mut();
-        if !line.is_empty()
-            && let Some(waker) = line.values_mut().next().and_then(Option::take)
-        {
-            waker.wake();
-        }
-    }
-}
-
-/// Place of a connection in a line, until it is dropped.
-pub(crate) struct Place {
-    budget: Rc<Budget>,
-    share: Share,
-    key: (u32, u64),
-}
-
-impl Place {
-    pub(crate) fn new(held: &Held) -> Place {
-        let lines = &held.budget.lines;
-        lines.arrivals.update(|count| count + 1);
-        let key = (held.rank(), lines.arrivals.get());
-        lines.of(held.share).borrow_mut().insert(key, None);
-        Place {
-            budget: Rc::clone(&held.budget),
-            share: held.share,
-            key,
-        }
-    }
-
-    /// Returns whether the connection is first. `waker` is woken when it becomes first, and then when this core frees
-    /// memory. A connection at its own limit comes last.
-    pub(crate) fn is_first(&mut self, held: &Held, is_at_limit: bool, waker: &Waker) -> bool {
-        let (lines, before) = (&self.budget.lines, self.key);
-        lines.of(self.share).borrow_mut().remove(&before);
-        self.key.0 = if is_at_limit {
-            u32::MAX
-        } else {
-            before.0.min(held.rank())
-        };
-        if self.key > before {
-            lines.wake_first(self.share);
-        }
-        let mut line = lines.of(self.share).borrow_mut();
-        line.insert(self.key, Some(waker.clone()));
-        line.keys().next() == Some(&self.key)
-    }
-}
-
-impl Drop for Place {
-    fn drop(&mut self) {
-        let lines = &self.budget.lines;
-        lines.of(self.share).borrow_mut().remove(&self.key);
-        lines.wake_first(self.share);
     }
 }
 
@@ -193,9 +131,8 @@ impl Drop for Place {
 mod tests {
     use std::sync::Arc;
 
-    use kontiki_engine::base::CoreId;
-
     use super::*;
+    use crate::budget::tests::budget;
 
     /// Goal: however many connections fill a share, there is room for a lighter connection, for one at another address,
     /// for one with another certificate, and for a smaller request.
@@ -204,9 +141,9 @@ mod tests {
         const STEP: u64 = 20_000;
         for share in [Share::Calls, Share::Watches, Share::Listings] {
             for count in [1, 30, 10_000] {
-                let budget = Budget::new(Arc::default(), 100 << 20, CoreId(0), Arc::default());
+                let budget = budget(Arc::default(), 100 << 20);
                 let connect = |host, name| {
-                    let groups = Groups::of(Some([10, 0, 0, host].into()), Some(name));
+                    let groups = Groups::of(Some(([10, 0, 0, host], 1).into()), Some(name));
                     budget.hold(share).of(groups)
                 };
                 let mut heavy = Vec::from_iter((0..count).map(|_| connect(1, "heavy")));
@@ -220,7 +157,7 @@ mod tests {
                 assert!(connect(1, "light").has_fair_room(STEP));
                 assert_eq!(connect(1, "heavy").has_fair_room(STEP), count < 10_000);
                 for held in &mut heavy {
-                    held.regroup(Groups::of(Some([10, 0, 0, 1].into()), Some("light")));
+                    held.regroup(Groups::of(Some(([10, 0, 0, 1], 1).into()), Some("light")));
                 }
                 assert!(connect(1, "heavy").has_fair_room(STEP));
                 assert_eq!(connect(1, "light").has_fair_room(STEP), count < 10_000);

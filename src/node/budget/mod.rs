@@ -5,16 +5,21 @@
 
 pub(crate) mod fairness;
 pub(crate) mod semaphore;
+pub(crate) mod stall;
+pub(crate) mod waiter;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use crossbeam::atomic::AtomicCell;
 use kontiki_engine::base::{CoreId, Instant};
 
-use self::fairness::{GroupMemory, Groups, Lines};
+use self::fairness::{GROUPS, GroupMemory, Groups};
+use self::waiter::Line;
+use crate::io::core_clock::Clock;
 use crate::io::spread::Loads;
 use crate::limits::{
     EDGE_BUFFERS_SHORT_DIVISOR, EDGE_CONNECTION_WINDOW_BYTES, EDGE_CONNECTIONS_BYTES_MIN,
@@ -43,6 +48,8 @@ pub(crate) enum Share {
     Backups,
     /// Calls that wait for room in another share, with the bytes that have arrived.
     Waiting,
+    /// Whole requests that are received before their turn. They get only what all other shares leave free.
+    Loans,
     /// State of connections, with that of TLS.
     Connections,
     /// Bytes that connections have read and not handled, or written and not sent.
@@ -62,6 +69,7 @@ impl Share {
         (Share::Sorts, "sorts"),
         (Share::Backups, "backups"),
         (Share::Waiting, "waiting"),
+        (Share::Loans, "loans"),
         (Share::Connections, "connections"),
         (Share::Buffers, "buffers"),
     ];
@@ -84,8 +92,18 @@ pub struct ClientMemory {
     groups: GroupMemory,
     /// Time until which each share counts as contended, in nanoseconds.
     contended_until: [AtomicU64; Share::COUNT],
+    uploads: OnceLock<Box<[Uploads]>>,
     /// Has a further reference for each connection with a wide window.
     wide_windows: Arc<()>,
+}
+
+/// Uploads of all connections from one address. A proxy may spread the requests of one client over them.
+#[derive(Debug, Default)]
+pub(crate) struct Uploads {
+    /// Last time at which an upload advanced.
+    pub(crate) advanced: AtomicCell<Instant>,
+    /// Time until which they count as blocked.
+    pub(crate) blocked_until: AtomicCell<Instant>,
 }
 
 impl ClientMemory {
@@ -114,7 +132,8 @@ pub(crate) struct Budget {
     /// The memory of a core counts as its load.
     loads: Arc<Loads>,
     core: CoreId,
-    lines: Lines,
+    clock: Rc<dyn Clock>,
+    lines: [Line; Share::COUNT],
     pub(crate) buffers: Buffers,
 }
 
@@ -124,6 +143,7 @@ impl Budget {
         held_bytes_max: u64,
         core: CoreId,
         loads: Arc<Loads>,
+        clock: Rc<dyn Clock>,
     ) -> Rc<Budget> {
         Rc::new(Budget {
             all,
@@ -132,7 +152,8 @@ impl Budget {
             told: Default::default(),
             loads,
             core,
-            lines: Lines::default(),
+            clock,
+            lines: Default::default(),
             buffers: Buffers::default(),
         })
     }
@@ -155,6 +176,7 @@ impl Budget {
             (Urgency::High, Share::Watches) => bytes_max + self.reserve_bytes(share),
             (Urgency::High, Share::Writes) => EDGE_WRITE_RESPONSES_FACTOR * bytes_max,
             (Urgency::High, Share::Buffers) => bytes_max + bytes_max / EDGE_BUFFERS_SHORT_DIVISOR,
+            (_, Share::Loans) => return self.total_bytes() + more <= bytes_max,
             _ => bytes_max,
         };
         self.bytes(share) + more <= bytes_max
@@ -176,14 +198,22 @@ impl Budget {
         (Arc::strong_count(all) as u64 <= count_max).then(|| Arc::clone(all))
     }
 
+    pub(crate) fn uploads(&self, groups: Groups) -> &Uploads {
+        let new = || (0..GROUPS).map(|_| Uploads::default()).collect();
+        &self.all.uploads.get_or_init(new)[groups.address()]
+    }
+
     /// Tells the connections of all cores, for their next tick, that a client waits for a share.
-    pub(crate) fn note_contention(&self, share: Share, now: Instant) {
+    fn note_contention(&self, share: Share, now: Instant) {
         let until = now + Duration::from_millis(EDGE_TICK_MS);
         self.all.contended_until[share as usize].store(until.0, Ordering::Relaxed);
     }
 
-    pub(crate) fn is_contended(&self, share: Share, now: Instant) -> bool {
-        now.0 < self.all.contended_until[share as usize].load(Ordering::Relaxed)
+    /// Returns whether a stalled client in this share is in the way of others.
+    pub(crate) fn is_contended(&self, share: Share) -> bool {
+        self.clock.now().0 < self.all.contended_until[share as usize].load(Ordering::Relaxed)
+            // Buffers cannot wait.
+            || share == Share::Buffers && self.is_half_full(share)
     }
 
     pub(crate) fn is_half_full(&self, share: Share) -> bool {
@@ -204,7 +234,7 @@ impl Budget {
             Share::Metrics => self.held_bytes_max / 32,
             Share::Calls | Share::Watches => self.held_bytes_max / 4,
             Share::Listings | Share::Writes => self.held_bytes_max / 2,
-            Share::Sorts | Share::Backups => self.held_bytes_max,
+            Share::Sorts | Share::Backups | Share::Loans => self.held_bytes_max,
             Share::Connections => self.held_bytes_max.max(EDGE_CONNECTIONS_BYTES_MIN),
             // It borrows what the other shares leave: their sum limits it too.
             Share::Waiting => self.bytes_max(Share::Connections),
@@ -232,7 +262,7 @@ impl Budget {
         let (held, told) = (&self.held[share as usize], &self.told[share as usize]);
         held.set(held.get() - before + now);
         if now < before {
-            self.lines.wake_first(share);
+            self.lines[share as usize].wake_first();
         }
         // Rounded down, so that nothing stays behind when the core holds nothing.
         let step = held.get() - held.get() % EDGE_HELD_STEP_BYTES;
@@ -341,13 +371,18 @@ impl Buffers {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::io::{clock, core_clock::CoreClock};
+
+    pub(super) fn budget(all: Arc<ClientMemory>, held_bytes_max: u64) -> Rc<Budget> {
+        let clock = Rc::new(CoreClock(clock::Clock::new()));
+        Budget::new(all, held_bytes_max, CoreId(0), Arc::default(), clock)
+    }
 
     /// Goal: a core sees its own bytes exactly, and those of other cores within a step.
     #[test]
     fn cores_share_one_count() {
         let all = Arc::new(ClientMemory::default());
-        let [one, other] =
-            [(); 2].map(|()| Budget::new(Arc::clone(&all), 0, CoreId(0), Arc::default()));
+        let [one, other] = [(); 2].map(|()| budget(Arc::clone(&all), 0));
         let large = 3 * EDGE_HELD_STEP_BYTES;
         one.account(Share::Watches, 0, large + 5);
         other.account(Share::Watches, 0, 7);

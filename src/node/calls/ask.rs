@@ -12,6 +12,7 @@ use kontiki_engine::shard::event::{
 };
 
 use super::edge::Edge;
+use crate::budget::fairness::Groups;
 use crate::driver::router::Session;
 use crate::observe::observer::Source;
 
@@ -59,6 +60,7 @@ impl ShardClient {
         let mut request = ClientRequest {
             booked_bytes: None,
             interest: None,
+            group: Groups::of(self.source.address, None).number(),
             ticket,
             deadline: self.edge.clock.now() + self.edge.config.request_timeout,
             caller: self.caller.clone(),

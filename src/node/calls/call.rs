@@ -15,6 +15,7 @@ use kontiki_etcd::api::method::{Method, Recipe, Shape};
 use super::backups::{Output, Running};
 use super::large::LargeResponse;
 use super::recipes::Handle;
+use crate::budget::stall::StallClock;
 use crate::budget::{Held, Share};
 use crate::io::mailbox::Receiver;
 use crate::limits::EDGE_CALL_BYTES;
@@ -56,8 +57,9 @@ pub(super) struct Call<S = State> {
     /// Deadline of the client, if it has sent one.
     pub(super) deadline: Option<Instant>,
     pub(super) began: Instant,
-    /// Time of the last progress.
-    pub(super) touched: Instant,
+    /// Begin of its wait for memory, or for the shard.
+    pub(super) asked: Instant,
+    pub(super) stall: StallClock,
     /// Bytes counted for it, and their share.
     pub(super) held: (Share, u64),
     /// Set while the call waits in a queue for its share of a turn.
@@ -68,6 +70,16 @@ impl Call {
     /// Returns whether the call holds this many bytes in a share, beside what every call costs.
     pub(super) fn has_booked(&self, share: Share, bytes: u64) -> bool {
         self.held.0 == share && self.held.1 >= EDGE_CALL_BYTES + bytes
+    }
+
+    /// Returns whether a message has begun, and its client has a window for the rest.
+    pub(super) fn is_uploading(&self) -> bool {
+        match &self.state {
+            State::Receiving(assembler) => assembler.received_bytes() > 0,
+            State::Passed(passed) => passed.0.received_bytes() > 0,
+            State::Queued(queued) => queued.missing_bytes > 0 && self.held.0 == Share::Loans,
+            _ => false,
+        }
     }
 
     pub(super) fn token_bytes(&self) -> u64 {
@@ -104,7 +116,8 @@ impl<S> Call<S> {
             has_begun: self.has_begun,
             deadline: self.deadline,
             began: self.began,
-            touched: self.touched,
+            asked: self.asked,
+            stall: self.stall,
             held: self.held,
             in_line: self.in_line,
         }
@@ -160,6 +173,8 @@ pub(super) struct Queued {
     /// Bytes of the request that the assembler has not got, and whether they are the last.
     pub(super) received: Vec<u8>,
     pub(super) has_ended: bool,
+    /// Bytes of the message that the client has yet to send.
+    pub(super) missing_bytes: usize,
 }
 
 /// Stream of watches.

@@ -77,7 +77,13 @@ impl Edge {
     ) -> Rc<Edge> {
         let seed = clock.wall().as_nanos() as u64;
         let (memory, loads) = (Arc::clone(&config.memory), Arc::clone(&config.loads));
-        let budget = Budget::new(memory, config.held_bytes_max, router.core(), loads);
+        let budget = Budget::new(
+            memory,
+            config.held_bytes_max,
+            router.core(),
+            loads,
+            Rc::clone(&clock),
+        );
         Rc::new(Edge {
             identity,
             form: FormLimits {
@@ -244,7 +250,14 @@ impl Edge {
 
     /// Returns whether large reads wait for memory that stalled clients may hold.
     pub(crate) fn has_waiting_readers(&self) -> bool {
-        self.turns.is_contended() || self.budget.is_contended(Share::Listings, self.clock.now())
+        self.turns.pages.is_contended() || self.budget.is_contended(Share::Listings)
+    }
+
+    /// Returns whether others need the memory of a connection that serves one call at a time.
+    pub(crate) fn needs_http1_memory(&self, is_uploading: bool, has_unsent: bool) -> bool {
+        is_uploading && self.budget.is_contended(Share::Calls)
+            || has_unsent
+                && (self.budget.is_contended(Share::Buffers) || self.has_waiting_readers())
     }
 
     /// Sets a booking if there is room. Otherwise counts a rejected request, and returns false.

@@ -8,6 +8,7 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_engine::base::ShardId;
@@ -22,11 +23,8 @@ use kontiki_etcd::api::status::{self, Code, Status};
 use super::ask::ShardClient;
 use super::edge::Edge;
 use crate::budget::semaphore::{Permit, Semaphore};
-use crate::budget::{Budget, Held, Share, Urgency};
-use crate::limits::{
-    EDGE_CURSOR_PAGES_BYTES_MAX, EDGE_LARGE_BYTES, EDGE_MEMORY_RETRY, EDGE_PIECE_PAUSE,
-    V2_LISTINGS_BYTES_MAX,
-};
+use crate::budget::{Budget, Held, Share};
+use crate::limits::{EDGE_CURSOR_PAGES_BYTES_MAX, EDGE_LARGE_BYTES, EDGE_PIECE_PAUSE};
 use crate::observe::counters::count;
 use crate::observe::observer::Source;
 
@@ -34,8 +32,6 @@ use crate::observe::observer::Source;
 pub(crate) struct Turns {
     /// Bytes for pages of cursors and of streamed reads.
     pub(crate) pages: Rc<Semaphore>,
-    /// Bytes of the v2 directories that are being listed. A listing keeps its version of the tree alive.
-    pub(crate) listings: Rc<Semaphore>,
     /// The right to work on one piece, after a pause. So other calls wait for one piece at most.
     pace: Rc<Semaphore>,
 }
@@ -47,13 +43,8 @@ impl Turns {
         let bytes = bytes / core_count.max(1) as u64;
         Turns {
             pages: Semaphore::new(bytes.clamp(1, EDGE_CURSOR_PAGES_BYTES_MAX) as usize),
-            listings: Semaphore::new((bytes as usize).clamp(4, V2_LISTINGS_BYTES_MAX)),
             pace: Semaphore::new(1),
         }
-    }
-
-    pub(crate) fn is_contended(&self) -> bool {
-        self.pages.is_contended() || self.listings.is_contended()
     }
 }
 
@@ -171,7 +162,13 @@ impl Sender {
             certain_bytes += cursor.sort_bytes_min();
         }
         self.check_sort(certain_bytes)?;
-        let _sorting = self.hold_sort(sort_bytes).await;
+        let sorting = self.own_turns.extra_page.sibling(Share::Sorts);
+        if sort_bytes > 0 {
+            let size_max = self.edge.budget.bytes_max(Share::Sorts);
+            sorting
+                .book(size_max.min(sort_bytes as u64), Duration::MAX)
+                .await;
+        }
         let mut sorted_bytes = 0;
         for range in large::ranges(&mut response) {
             let before = sorted_bytes;
@@ -231,18 +228,6 @@ impl Sender {
                  limit, sort by key, or raise --memory-budget-bytes"
             ),
         ))
-    }
-
-    /// Waits for the memory of sorted keys. Other cores free it too, and wake no task of this one.
-    async fn hold_sort(&self, bytes: usize) -> Held {
-        let edge = &self.edge;
-        let bytes = edge.budget.bytes_max(Share::Sorts).min(bytes as u64);
-        while bytes > 0 && !edge.budget.admits(Share::Sorts, bytes, Urgency::Low) {
-            edge.clock.sleep(EDGE_MEMORY_RETRY).await;
-        }
-        let held = edge.budget.hold(Share::Sorts);
-        held.set(bytes as usize);
-        held
     }
 
     async fn send_message(&mut self, mut large: Large) -> Result<(), Status> {

@@ -380,6 +380,7 @@ mod tests {
         let request = || ClientRequest {
             booked_bytes: None,
             interest: None,
+            group: 0,
             caller: Default::default(),
             ticket: session.ticket(0),
             deadline: Instant(0),

@@ -1,9 +1,13 @@
 //! Time and timers for the tasks of a core, behind a trait so that tests can move them.
 
 use std::pin::Pin;
+use std::task::Context;
 use std::time::Duration;
 
 use kontiki_engine::base::Instant;
+
+/// Timer of a [`Clock`].
+pub type Sleep = Pin<Box<dyn Future<Output = ()>>>;
 
 /// Time, as the driver of this core has it.
 pub trait Clock {
@@ -14,7 +18,22 @@ pub trait Clock {
     fn wall(&self) -> Duration;
 
     /// Completes once `span` has passed. Dropping it cancels the timer.
-    fn sleep(&self, span: Duration) -> Pin<Box<dyn Future<Output = ()>>>;
+    fn sleep(&self, span: Duration) -> Sleep;
+}
+
+impl dyn Clock {
+    /// Polls a timer, which it starts if there is none. Returns whether the timer has fired, and removes it then.
+    pub(crate) fn fires(
+        &self,
+        timer: &mut Option<Sleep>,
+        span: Duration,
+        cx: &mut Context<'_>,
+    ) -> bool {
+        timer.get_or_insert_with(|| self.sleep(span));
+        timer
+            .take_if(|it| it.as_mut().poll(cx).is_ready())
+            .is_some()
+    }
 }
 
 /// The clock of the core this runs on.
@@ -29,7 +48,7 @@ impl Clock for CoreClock {
         super::clock::wall()
     }
 
-    fn sleep(&self, span: Duration) -> Pin<Box<dyn Future<Output = ()>>> {
+    fn sleep(&self, span: Duration) -> Sleep {
         Box::pin(super::executor::sleep(span))
     }
 }

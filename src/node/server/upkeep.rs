@@ -115,6 +115,7 @@ impl RootShardTask {
             let request = ClientRequest {
                 booked_bytes: None,
                 interest: None,
+                group: 0,
                 ticket: session.ticket(0),
                 deadline: shared.clock.now() + shared.edge.request_timeout,
                 caller,

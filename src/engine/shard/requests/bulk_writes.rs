@@ -115,7 +115,8 @@ impl BulkWrites {
         }
         self.waiting_bytes += size;
         let connection = u64::from(ticket.core) << 32 | u64::from(ticket.connection);
-        self.waiting.push(connection, size, (request, size, now));
+        self.waiting
+            .push((request.group, connection), size, (request, size, now));
     }
 
     /// Moves the next write into the window.
@@ -266,6 +267,7 @@ mod tests {
         ClientRequest {
             booked_bytes: None,
             interest: None,
+            group: connection,
             ticket: Ticket {
                 core: 0,
                 connection,

@@ -309,6 +309,7 @@ impl Driver {
         ClientRequest {
             booked_bytes: None,
             interest: None,
+            group: 0,
             caller: self.caller.clone(),
             ticket: Ticket {
                 core: 0,

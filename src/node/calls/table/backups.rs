@@ -120,7 +120,6 @@ impl<S: Sink> Calls<S> {
         match output {
             Some(Output::Message(frame)) => {
                 backup.body = Body { frame };
-                call.touched = self.now;
                 self.advance(slot);
             }
             Some(Output::Memory(bytes)) => {

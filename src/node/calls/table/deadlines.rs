@@ -1,46 +1,53 @@
 //! Calls that have run out of time. A connection looks for them at each tick.
 
-use std::time::Duration;
-
 use kontiki_engine::base::{Instant, ShardId};
 use kontiki_engine::shard::event::Caller;
 use kontiki_etcd::api::method::Shape;
 use kontiki_etcd::api::status;
 
-use super::{Calls, Sink};
+use super::{CALLS_FULL, Calls, LISTINGS_FULL, Sink, WRITES_FULL};
 use crate::budget::Share;
-use crate::budget::semaphore::Semaphore;
+use crate::budget::stall::{Stall, StallClock};
 use crate::calls::call::{Call, State};
-use crate::limits::{EDGE_STALL_MS_MAX, EDGE_STALL_MS_SHORT};
+
+/// Last progress of any call of a connection. On a slow link, a single call may wait long for its turn.
+#[derive(Default)]
+pub(super) struct Progress {
+    pub(super) uploads: StallClock,
+    pub(super) responses: Instant,
+    /// Responses that leave in pieces.
+    pub(super) pages: Instant,
+    /// Calls that have got their memory after a wait.
+    pub(super) admissions: Instant,
+}
 
 impl<S: Sink> Calls<S> {
+    /// Returns whether calls may wait for other calls of this connection.
+    pub(crate) fn has_waiting(&self) -> bool {
+        self.queues.is_some() || self.has_waiting_readers()
+    }
+
+    fn has_waiting_readers(&self) -> bool {
+        self.waits_for(Share::Listings)
+            || self.page_turns.as_ref().is_some_and(|it| it.is_contended())
+    }
+
     /// Ends calls after their deadline, those with stalled clients, and streams that lack the leader that they require.
-    pub(crate) fn end_late(&mut self, now: Instant) {
+    ///
+    /// `is_alive` is set if the client responds to pings. Only then a stalled call is in the way of its connection's other
+    /// calls. A client that pauses as a whole loses nothing.
+    pub(crate) fn end_late(&mut self, is_alive: bool, now: Instant) {
         self.now = now;
-        let stall = Duration::from_millis(EDGE_STALL_MS_MAX);
         let is_leaderless = self.edge.ends_leaderless_streams(ShardId::ROOT);
-        let is_upload_in_the_way = self.edge.budget.is_half_full(Share::Calls)
-            && !self.is_held_back()
-            && now.since(self.windows.last_large) >= Duration::from_millis(EDGE_STALL_MS_SHORT);
-        // On a slow link, a response may wait long for its turn although the client reads.
-        let reads_nothing = now.since(self.last_sent) >= Duration::from_millis(EDGE_STALL_MS_SHORT);
-        let is_contended = self.edge.turns.is_contended()
-            || self
-                .page_turns
-                .as_deref()
-                .is_some_and(Semaphore::is_contended);
-        let is_hoarding = reads_nothing && self.edge.budget.is_contended(Share::Listings, now);
         self.restore_windows();
         let is_named = |call: &Call| matches!(call.caller, Caller::Token(_) | Caller::User(_));
         if let Some(&slot) = self.find(is_named).last() {
             self.find_user(slot);
         }
         for slot in self.find(|_| true) {
+            let is_stalled = self.is_stalled(slot, is_alive);
             let call = &self.calls[slot as usize];
             let is_late = call.deadline.is_some_and(|deadline| deadline <= now);
-            let is_stalled = now.since(call.touched) >= stall;
-            let is_slow = now.since(call.touched) >= Duration::from_millis(EDGE_STALL_MS_SHORT);
-            let is_in_the_way = is_slow && (is_contended || is_hoarding) && !call.is_write;
             let lacks_leader =
                 is_leaderless && call.needs_leader && call.method.shape() != Shape::Unary;
             let should_move = call
@@ -58,73 +65,101 @@ impl<S: Sink> Calls<S> {
                     self.end(slot, &status::RENEW_ELSEWHERE);
                 }
                 State::Recipe(call) if lacks_leader => call.recipe.end(status::NO_LEADER),
-                // The shard has the deadline, and responds.
-                State::Waiting | State::Cancelled => {}
+                State::Receiving(_) if is_late => self.end(slot, &status::DEADLINE_EXCEEDED),
+                _ if is_stalled => self.park_or_abandon(slot),
                 State::Queued(queued) => self.end_if_overdue(slot, queued.share),
-                State::Receiving(assembler)
-                    if is_slow && is_upload_in_the_way && assembler.received_bytes() > 0 =>
+                State::Sending(_) | State::Large(_) | State::Passed(_)
+                    if is_late && has_unsent(call) =>
                 {
-                    self.note_overload("a client does not send the rest of its request");
-                    self.abandon(slot);
+                    self.abandon(slot)
                 }
-                // The relay has the deadline.
-                State::Passed(passed) => {
-                    let is_unread = !passed.1.frame.is_empty()
-                        && (is_late
-                            || is_slow && self.relay.as_ref().is_some_and(|relay| relay.is_full()));
-                    let is_unsent = (is_stalled
-                        || is_slow && is_upload_in_the_way && passed.0.received_bytes() > 0)
-                        && self
-                            .relay
-                            .as_ref()
-                            .is_some_and(|relay| relay.lacks_message(slot));
-                    if is_unread || is_unsent {
-                        self.abandon(slot);
-                    }
-                }
-                State::Large(large)
-                    if !large.1.frame.is_empty() && (is_late || is_stalled || is_in_the_way) =>
-                {
-                    self.abandon(slot);
-                }
-                State::Large(_) if is_late => self.end(slot, &status::DEADLINE_EXCEEDED),
-                State::Large(_) => {}
-                State::Stream(_) if is_late => self.end(slot, &status::DEADLINE_EXCEEDED),
+                // The shard or the relay has the deadline.
+                State::Waiting | State::Cancelled | State::Passed(_) => {}
+                State::Backup(backup) if backup.messages.is_none() => {}
+                State::Recipe(call) if is_late => call.recipe.end(status::DEADLINE_EXCEEDED),
+                _ if is_late => self.end(slot, &status::DEADLINE_EXCEEDED),
                 // The watches decide when a client that reads nothing holds too much.
                 State::Stream(stream) => {
                     if let Some(status) = self.edge.watches.aborted(stream.number) {
                         self.end(slot, &status);
                     }
                 }
-                State::KeepAlives(_) if is_late => self.end(slot, &status::DEADLINE_EXCEEDED),
-                State::KeepAlives(stream) if !stream.body.frame.is_empty() && is_stalled => {
-                    self.abandon(slot);
-                }
-                State::KeepAlives(_) => {}
-                State::Recipe(call) if is_late => call.recipe.end(status::DEADLINE_EXCEEDED),
-                State::Recipe(_) => {}
-                // The shard has the deadline.
-                State::Backup(backup) if backup.messages.is_none() => {}
-                State::Backup(_) if is_late => self.end(slot, &status::DEADLINE_EXCEEDED),
-                State::Backup(backup) if !backup.body.frame.is_empty() && is_stalled => {
-                    self.abandon(slot);
-                }
-                State::Backup(_) => {}
-                State::Sending(_) if is_slow && is_hoarding && call.held.0 == Share::Listings => {
-                    self.note_overload("a client does not read its responses");
-                    self.abandon(slot);
-                }
-                State::Sending(_) if is_late || is_stalled => self.abandon(slot),
-                State::Receiving(_) if !is_late && is_stalled => self.park_or_abandon(slot),
-                State::Receiving(_) | State::Watching(_) if is_late => {
-                    self.end(slot, &status::DEADLINE_EXCEEDED);
-                }
-                State::Receiving(_) | State::Watching(_) | State::Sending(_) => {}
+                _ => {}
             }
         }
     }
 
-    /// Ends a call whose message does not come. An unused stream stays, but leaves the budget of requests.
+    /// Reads the stall clock of a call. Returns whether its time is over.
+    fn is_stalled(&mut self, slot: u32, is_alive: bool) -> bool {
+        let (call, now) = (&self.calls[slot as usize], self.now);
+        let sends_nothing = self.progress.uploads.read(true, now).is_long();
+        let [reads_nothing, reads_no_page] = [self.progress.responses, self.progress.pages]
+            .map(|last| Stall(now.since(last)).is_long());
+        let is_needed =
+            |share| self.edge.budget.is_contended(share) || is_alive && self.waits_for(share);
+        let relay = self
+            .relay
+            .as_ref()
+            .filter(|_| matches!(call.state, State::Passed(_)));
+        let (owes_progress, is_in_the_way, reason) = if has_unsent(call) {
+            let is_in_the_way = match call.state {
+                _ if call.is_write => false,
+                State::Large(_) => {
+                    reads_no_page
+                        && (self.edge.has_waiting_readers()
+                            || is_alive && self.has_waiting_readers())
+                }
+                State::Sending(_) => {
+                    reads_nothing && call.held.0 == Share::Listings && is_needed(Share::Listings)
+                }
+                _ => relay.is_some_and(|relay| relay.is_full()),
+            };
+            // A passed watch may stay unread, as any watch. A call in the line waits for its turn on a busy link.
+            let owes = (relay.is_none() || is_in_the_way) && (!call.in_line || reads_nothing);
+            (owes, is_in_the_way, "a client does not read its responses")
+        } else {
+            let owes = call.is_uploading()
+                || matches!(call.state, State::Receiving(_))
+                || relay.is_some_and(|relay| relay.lacks_message(slot));
+            let is_in_the_way = call.is_uploading() && sends_nothing && is_needed(Share::Calls);
+            (
+                owes && !self.is_held_back(),
+                is_in_the_way,
+                "a client does not send the rest of its request",
+            )
+        };
+        let stall = self.calls[slot as usize].stall.read(owes_progress, now);
+        if is_in_the_way && stall.is_long() {
+            self.note_overload(reason);
+        }
+        stall.is_fatal(is_in_the_way)
+    }
+
+    /// Ends a queued call at its deadline. Without one, the queues may stand still for as long as a request may take.
+    fn end_if_overdue(&mut self, slot: u32, share: Share) {
+        let call = &self.calls[slot as usize];
+        let is_sending =
+            share == Share::Calls && !self.progress.uploads.read(true, self.now).is_long();
+        let since = call.asked.max(self.progress.admissions);
+        let (end, status) = match call.deadline {
+            Some(deadline) => (deadline, status::DEADLINE_EXCEEDED),
+            None if is_sending => return,
+            None => (
+                since + self.edge.config.request_timeout,
+                status::TOO_MANY_REQUESTS,
+            ),
+        };
+        if end <= self.now {
+            self.note_overload(match share {
+                Share::Calls => CALLS_FULL,
+                Share::Writes => WRITES_FULL,
+                _ => LISTINGS_FULL,
+            });
+            self.end(slot, &status);
+        }
+    }
+
+    /// Ends a stalled call. An unused stream stays, but leaves the budget of requests.
     fn park_or_abandon(&mut self, slot: u32) {
         let call = &self.calls[slot as usize];
         let is_parked = matches!(call.held.0, Share::Watches);
@@ -139,4 +174,17 @@ impl<S: Sink> Calls<S> {
             );
         }
     }
+}
+
+/// Returns whether a call has bytes to send. Watches and locks have their own limits.
+fn has_unsent(call: &Call) -> bool {
+    let body = match &call.state {
+        State::Sending(body) => body,
+        State::Large(large) => &large.1,
+        State::Passed(passed) => &passed.1,
+        State::KeepAlives(stream) => &stream.body,
+        State::Backup(backup) => &backup.body,
+        _ => return false,
+    };
+    !body.frame.is_empty()
 }

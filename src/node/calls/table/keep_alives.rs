@@ -109,6 +109,7 @@ impl<S: Sink> Calls<S> {
             let request = ClientRequest {
                 booked_bytes: None,
                 interest: None,
+                group: 0,
                 ticket: lane.session.ticket(number),
                 deadline: call.deadline.map_or(own, |deadline| deadline.min(own)),
                 caller: call.caller.clone(),
@@ -170,7 +171,6 @@ impl<S: Sink> Calls<S> {
             }
             return false;
         };
-        call.touched = self.now;
         let header = self.edge.public_header(answer.header);
         let frames = match answer.result {
             Ok(Response::Lease(LeaseResponse::KeptAlive(leases))) => {

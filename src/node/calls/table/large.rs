@@ -70,7 +70,7 @@ impl<S: Sink> Calls<S> {
         let new = || Semaphore::new(self.edge.turns.pages.total().div_ceil(2));
         OwnTurns {
             pages: Rc::clone(self.page_turns.get_or_insert_with(new)),
-            extra_page: self.held[Share::Listings as usize].sibling(),
+            extra_page: self.held[Share::Listings as usize].sibling(Share::Listings),
             may_pause: S::MAY_PAUSE,
         }
     }
@@ -90,7 +90,7 @@ impl<S: Sink> Calls<S> {
         };
         let (piece, held) = (large.0.poll_piece(cx), large.0.held_bytes());
         match piece {
-            Poll::Ready(Ok(Some(piece))) => (large.1.frame, call.touched) = (piece, self.now),
+            Poll::Ready(Ok(Some(piece))) => large.1.frame = piece,
             Poll::Ready(Ok(None)) => return self.end(slot, &status::OK),
             Poll::Ready(Err(status)) => return self.drop_response(slot, &status),
             Poll::Pending => self.awaited.push(slot),

@@ -33,6 +33,7 @@ use kontiki_etcd::api::method::{self, Method, Shape};
 use kontiki_etcd::api::status::{self, Code, Status};
 use slab::Slab;
 
+use self::deadlines::Progress;
 pub(crate) use self::moving::{Movable, MovingCalls};
 use self::queued::Queues;
 use self::windows::Windows;
@@ -43,12 +44,12 @@ use super::relay::Relay;
 use super::watches::Inbox;
 use crate::budget::fairness::{GROUP_STEP_BYTES, Groups};
 use crate::budget::semaphore::Semaphore;
+use crate::budget::stall::StallClock;
 use crate::budget::{Held, Share, Urgency};
 use crate::driver::router::Session;
 use crate::io::spread::Traffic;
 use crate::limits::{
-    EDGE_CALL_BYTES, EDGE_CONNECTION_HELD_BYTES_MAX, EDGE_IDLE_CALLS_MAX,
-    EDGE_TURN_UNPACKED_BYTES_MAX, EDGE_URGENT_BYTES,
+    EDGE_CALL_BYTES, EDGE_IDLE_CALLS_MAX, EDGE_TURN_UNPACKED_BYTES_MAX, EDGE_URGENT_BYTES,
 };
 use crate::observe::advice::shards::PartialCall;
 use crate::observe::counters::{Stages, count};
@@ -107,8 +108,7 @@ pub(crate) struct Calls<S: Sink> {
     plenty_bytes: u64,
     /// Bytes of large messages that may still be sent in this pass.
     room: usize,
-    /// Time at which the client last took a part of a large response to a read.
-    last_sent: Instant,
+    progress: Progress,
     /// Bytes of compressed messages that were unpacked in this turn.
     unpacked_bytes: usize,
     /// Unsent bytes above which nothing more is written, in this turn.
@@ -137,10 +137,7 @@ pub(crate) struct Calls<S: Sink> {
 
 impl<S: Sink> Calls<S> {
     pub(crate) fn new(edge: Rc<Edge>, client: Client, sink: S, now: Instant) -> Calls<S> {
-        let groups = Groups::of(
-            client.address.map(|it| it.ip()),
-            client.common_name.as_deref(),
-        );
+        let groups = Groups::of(client.address, client.common_name.as_deref());
         Calls {
             client,
             user: None,
@@ -155,7 +152,10 @@ impl<S: Sink> Calls<S> {
             plenty_bytes: 0,
             windows: Windows::default(),
             room: 0,
-            last_sent: now,
+            progress: Progress {
+                uploads: StallClock::started(now),
+                ..Progress::default()
+            },
             unpacked_bytes: 0,
             output_bytes_max: 0,
             waiting_for_room: VecDeque::new(),
@@ -310,7 +310,8 @@ impl<S: Sink> Calls<S> {
             interest: None,
             has_begun: false,
             began: self.now,
-            touched: self.now,
+            asked: self.now,
+            stall: StallClock::started(self.now),
             held: (Share::Calls, 0),
             in_line: false,
         });
@@ -359,13 +360,7 @@ impl<S: Sink> Calls<S> {
                 self.pass_through(slot, head, &fields);
                 return self.receive(slot, data, end);
             }
-            State::Receiving(assembler) => {
-                // A trickle must not keep the memory of a whole message.
-                if assembler.received_bytes() == 0 || data.len() as u64 >= EDGE_CALL_BYTES {
-                    call.touched = self.now;
-                }
-                assembler
-            }
+            State::Receiving(assembler) => assembler,
             State::Queued(_) => return self.receive_queued(slot, data, end),
             State::Passed(_) => return self.receive_passed(slot, data, end),
             State::Stream(_) => return self.receive_stream(slot, data, end),
@@ -377,7 +372,7 @@ impl<S: Sink> Calls<S> {
                 if assembler.is_gzip() {
                     self.unpacked_bytes += message.len();
                 }
-                call.touched = self.now;
+                (call.asked, call.stall) = (self.now, StallClock::default());
                 self.dispatch(slot, message);
                 if (end || !data.is_empty()) && self.calls.contains(slot as usize) {
                     self.receive(slot, data, end);
@@ -464,12 +459,13 @@ impl<S: Sink> Calls<S> {
 
     fn ask(&mut self, slot: u32, question: Question) {
         if let Question::Unary(Request::Write(write)) = &question {
-            // The last point at which a write can be rejected for the memory of its response.
-            if !self.has_room(Share::Writes, 0)
-                && self.calls[slot as usize].held.0 != Share::Writes
-                && self.needs_room(write)
+            // The last point at which a write can wait for the memory of its response.
+            let call = &self.calls[slot as usize];
+            if call.message.is_some()
+                && call.held.0 != Share::Writes
+                && self.is_behind_unread(write)
             {
-                return self.refuse(slot, WRITES_FULL);
+                return self.queue(slot, Share::Writes, 0, 0);
             }
             self.calls[slot as usize].is_write = true;
             self.has_written = true;
@@ -544,6 +540,7 @@ impl<S: Sink> Calls<S> {
         let own = self.now + time_max;
         let mut request = ClientRequest {
             interest: None,
+            group: 0,
             booked_bytes: match (&call.message, call.held) {
                 (None, _) => None,
                 (_, (Share::Writes, bytes)) => Some(bytes as u32),
@@ -559,6 +556,8 @@ impl<S: Sink> Calls<S> {
             && request.write_bytes() >= LARGE_WRITE_BYTES
         {
             call.interest = Some(request.make_cancellable());
+            let user = self.user.as_deref().or(self.client.common_name.as_deref());
+            request.group = Groups::of(self.client.address, user).number();
         }
         let source = || self.source(slot);
         if !self.edge.submit(&self.session, shard, request, source) {
@@ -624,7 +623,7 @@ impl<S: Sink> Calls<S> {
         if u32::from(call.generation) != generation {
             return;
         }
-        let asked = std::mem::replace(&mut call.touched, self.now);
+        let asked = call.asked;
         match &mut call.state {
             State::Waiting => {
                 if let Err(Refusal::NeedsRoom(size)) = answer.result {
@@ -695,7 +694,7 @@ impl<S: Sink> Calls<S> {
         }
         let source = self.edge.observer.with_user(self.source(slot), caller);
         if let Some(name) = source.user_name() {
-            let groups = Groups::of(self.client.address.map(|it| it.ip()), Some(name));
+            let groups = Groups::of(self.client.address, Some(name));
             self.held.iter_mut().for_each(|held| held.regroup(groups));
             self.user = Some(name.into());
         }
@@ -760,7 +759,7 @@ impl<S: Sink> Calls<S> {
         self.edge.config.metrics.observe(method, took);
         match &call.state {
             State::Stream(stream) => self.edge.watches.close(stream.number),
-            State::Queued(queued) => self.queues.iter_mut().for_each(|it| it.remove(queued)),
+            State::Queued(queued) => self.leave_queue(queued),
             State::Passed(_) => self.relay().close(slot),
             _ => {}
         }
@@ -777,27 +776,13 @@ impl<S: Sink> Calls<S> {
             }
     }
 
-    /// Returns whether a write is rejected while the responses to writes fill their budget. Unread responses of another
-    /// connection do not stop writes of single keys, which is what Kubernetes sends.
-    fn needs_room(&self, write: &WriteRequest) -> bool {
-        match Returned::by(write) {
-            Returned::Nothing => false,
-            Returned::SingleKeys => {
-                self.held[Share::Writes as usize].bytes() as u64
-                    > (self.edge.budget.bytes_max(Share::Writes) / 2)
-                        .min(EDGE_CONNECTION_HELD_BYTES_MAX)
-            }
-            Returned::Ranges => true,
-        }
-    }
-
-    /// Returns whether a request may hold this many bytes more.
-    fn admits(&self, slot: u32, more: u64) -> bool {
-        self.has_room(Share::Calls, more)
-            || self.calls[slot as usize].method.is_urgent()
-                && self.edge.budget.admits(Share::Calls, more, Urgency::High)
-                && self.held[Share::Calls as usize].bytes() as u64 + more
-                    <= self.edge.connection_bytes_max(Share::Calls) + EDGE_URGENT_BYTES
+    /// Returns whether unread responses leave no room for that of a write, whatever its size. Those of another connection
+    /// do not stop writes of single keys, which is what Kubernetes sends.
+    fn is_behind_unread(&self, write: &WriteRequest) -> bool {
+        let own = self.held[Share::Writes as usize].bytes() as u64;
+        own > self.edge.connection_bytes_max(Share::Writes)
+            || !self.edge.budget.admits(Share::Writes, 0, Urgency::High)
+                && (own > 0 || Returned::by(write) == Returned::Ranges)
     }
 
     /// Sets what a call holds, beside what every call costs.
@@ -815,11 +800,18 @@ impl<S: Sink> Calls<S> {
     /// Sets the memory of a call in the share of calls. Returns false if the growth does not fit.
     fn try_hold(&mut self, slot: u32, bytes: u64) -> bool {
         let (share, before) = self.calls[slot as usize].held;
-        if matches!(share, Share::Calls) && before == EDGE_CALL_BYTES + bytes {
+        if matches!(share, Share::Calls) && before == EDGE_CALL_BYTES + bytes
+            || matches!(share, Share::Loans) && before >= EDGE_CALL_BYTES + bytes
+        {
             return true;
         }
         let more = (EDGE_CALL_BYTES + bytes).saturating_sub(before);
-        let fits = more == 0 || self.admits(slot, more);
+        let fits = more == 0
+            || self.has_room(Share::Calls, more)
+            || self.calls[slot as usize].method.is_urgent()
+                && self.edge.budget.admits(Share::Calls, more, Urgency::High)
+                && self.held[Share::Calls as usize].bytes() as u64 + more
+                    <= self.edge.connection_bytes_max(Share::Calls) + EDGE_URGENT_BYTES;
         if fits {
             self.hold(slot, Share::Calls, bytes);
         }

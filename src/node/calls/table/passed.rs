@@ -58,8 +58,6 @@ impl<S: Sink> Calls<S> {
             return;
         };
         let (assembler, is_stream) = (&mut passed.0, call.method.shape() == Shape::BothStreams);
-        // A trickle must not keep the memory of a whole message.
-        let is_progress = assembler.received_bytes() == 0 || data.len() as u64 >= EDGE_CALL_BYTES;
         while !data.is_empty() && (is_stream || relay.lacks_message(slot)) {
             match assembler.take(&mut data, self.edge.message_size_bytes_max()) {
                 Ok(Some(message)) => {
@@ -72,8 +70,7 @@ impl<S: Sink> Calls<S> {
                         return self.refuse(slot, CALLS_FULL);
                     }
                 }
-                Ok(None) if is_stream || !is_progress => {}
-                Ok(None) => call.touched = self.now,
+                Ok(None) => {}
                 Err(status) => return self.end(slot, &status),
             }
         }
@@ -109,7 +106,7 @@ impl<S: Sink> Calls<S> {
         }
         match relay.take(slot) {
             Some(Output::Part(frame)) => {
-                (passed.1.frame, call.touched) = (frame, self.now);
+                passed.1.frame = frame;
                 return true;
             }
             Some(Output::End(status)) => self.end(slot, &status),

@@ -1,11 +1,11 @@
 //! Calls that wait for memory: for their request, or for the response to a read or a write.
 //!
 //! A message is booked whole at its length prefix, so half-received messages cannot block each other. While it waits,
-//! its stream gets no window. The connection is read as usual. A response without room is dropped, and its read is
-//! repeated once that size is booked. A write with a large response comes back before its evaluation, and waits likewise.
+//! its stream gets no window, except with a loan. The connection is read as usual. A response without room is dropped,
+//! and its read is repeated once that size is booked. A write with a large response waits before its evaluation.
 
-use std::pin::Pin;
 use std::task::Context;
+use std::time::Duration;
 
 use kontiki_engine::base::fair_queue::FairQueue;
 use kontiki_engine::shard::event::{Refusal, Response};
@@ -14,58 +14,39 @@ use kontiki_etcd::api::convert::FRAME_PREFIX_BYTES;
 use kontiki_etcd::api::method;
 use kontiki_etcd::api::{large, status};
 
-use super::{CALLS_FULL, Calls, LISTINGS_FULL, Sink, WRITES_FULL};
-use crate::budget::fairness::Place;
+use super::{CALLS_FULL, Calls, LISTINGS_FULL, Sink};
+use crate::budget::waiter::{Room, Waiter};
 use crate::budget::{Share, Urgency};
 use crate::calls::call::{Question, Queued, State};
 use crate::limits::{
     EDGE_CALL_BYTES, EDGE_CONNECTION_HELD_BYTES_MAX, EDGE_LARGE_BYTES, EDGE_LIGHT_BYTES_MAX,
-    EDGE_MEMORY_RETRY, EDGE_STREAM_TURN_BYTES,
+    EDGE_STREAM_TURN_BYTES, EDGE_STREAM_WINDOW_BYTES_NARROW,
 };
 use crate::wire::grpc::Assembler;
 
-/// Waiting calls of a connection.
-#[derive(Default)]
-pub(super) struct Queues {
-    requests: Queue,
-    reads: Queue,
-    writes: Queue,
-    /// Timer of a connection that is first in a line, or at its own limit. Not all memory that is freed wakes it.
-    retry: Option<Pin<Box<dyn Future<Output = ()>>>>,
-}
+/// Time for which a queue may stand still behind stalled uploads.
+const PASSING_DELAY: Duration = Duration::from_millis(500);
+
+/// Waiting calls of a connection, by [`Share`].
+pub(super) type Queues = [Queue; Share::COUNT];
 
 #[derive(Default)]
-struct Queue {
+pub(super) struct Queue {
     /// Slot and wanted bytes of each call.
     calls: FairQueue<(u32, u64)>,
-    place: Option<Place>,
-}
-
-impl Queues {
-    fn of(&mut self, share: Share) -> &mut Queue {
-        match share {
-            Share::Calls => &mut self.requests,
-            Share::Writes => &mut self.writes,
-            _ => &mut self.reads,
-        }
-    }
-
-    fn len(&self) -> usize {
-        self.requests.calls.len() + self.reads.calls.len() + self.writes.calls.len()
-    }
-
-    pub(super) fn has_requests(&self) -> bool {
-        !self.requests.calls.is_empty()
-    }
-
-    pub(super) fn remove(&mut self, queued: &Queued) {
-        let queue = self.of(queued.share);
-        queue.calls.remove(queued.turn);
-        queue.place.take_if(|_| queue.calls.is_empty());
-    }
+    waiter: Option<Waiter>,
 }
 
 impl<S: Sink> Calls<S> {
+    pub(crate) fn waits_for(&self, share: Share) -> bool {
+        self.queues.is_some() && self.queued(share).next().is_some()
+    }
+
+    /// Returns whether the client has a window for the rest of some message.
+    pub(crate) fn is_uploading(&self) -> bool {
+        self.calls.iter().any(|(_, call)| call.is_uploading())
+    }
+
     pub(crate) fn is_queued(&self, slot: u32) -> bool {
         let call = self.calls.get(slot as usize);
         call.is_some_and(|call| matches!(call.state, State::Queued(_)))
@@ -78,7 +59,7 @@ impl<S: Sink> Calls<S> {
             return true;
         }
         let mut shares = [Share::Calls, Share::Waiting].into_iter();
-        let share = shares.find(|&share| self.fits(share, EDGE_CALL_BYTES));
+        let share = shares.find(|&share| self.room(share, EDGE_CALL_BYTES) == Room::Free);
         share.map(|share| self.hold(slot, share, 0)).is_some()
     }
 
@@ -108,7 +89,8 @@ impl<S: Sink> Calls<S> {
             }
             false => (size, size),
         };
-        if call.has_booked(Share::Calls, size) || !call.may_wait {
+        let missing_bytes = FRAME_PREFIX_BYTES + sent_size as usize - assembler.received_bytes();
+        if call.has_booked(Share::Calls, size) || call.held.0 == Share::Loans || !call.may_wait {
             return;
         }
         if size <= EDGE_LIGHT_BYTES_MAX && size < data.len() as u64 && self.take_plenty(size) {
@@ -121,7 +103,7 @@ impl<S: Sink> Calls<S> {
             return;
         }
         if !self.may_pass(Share::Calls, size) {
-            self.queue(slot, Share::Calls, size);
+            self.queue(slot, Share::Calls, size, missing_bytes);
             return self.narrow_windows();
         }
         self.hold(slot, Share::Calls, size);
@@ -130,23 +112,61 @@ impl<S: Sink> Calls<S> {
         }
     }
 
-    /// Keeps bytes that the client has sent before its window closed.
+    /// Keeps bytes that the client has sent before its window closed, or after a loan.
     pub(super) fn receive_queued(&mut self, slot: u32, data: &[u8], end: bool) {
-        let has_room = self.fits(Share::Waiting, data.len() as u64);
-        let State::Queued(queued) = &mut self.calls[slot as usize].state else {
+        let has_room = self.room(Share::Waiting, data.len() as u64) == Room::Free;
+        let call = &mut self.calls[slot as usize];
+        let State::Queued(queued) = &mut call.state else {
             return;
         };
-        if queued.share != Share::Calls {
-            return;
-        }
-        if !has_room {
-            return self.refuse(slot, CALLS_FULL);
-        }
+        let data = &data[..data.len().min(queued.missing_bytes)];
         queued.received.reserve_exact(data.len());
         queued.received.extend_from_slice(data);
         queued.has_ended |= end;
+        queued.missing_bytes = usize::from(!end) * (queued.missing_bytes - data.len());
         let held = queued.received.len() as u64;
-        self.hold(slot, Share::Waiting, held);
+        match has_room {
+            _ if data.is_empty() || call.held.0 == Share::Loans => {}
+            true => self.hold(slot, Share::Waiting, held),
+            false => self.refuse(slot, CALLS_FULL),
+        }
+    }
+
+    /// Lends memory to a waiting request, and opens its window. Without a loan, `rejects` ends a large request.
+    pub(crate) fn lend(&mut self, slot: u32, rejects: bool) {
+        let call = &mut self.calls[slot as usize];
+        if let State::Queued(queued) = &mut call.state
+            && queued.missing_bytes > 0
+            && call.held.0 != Share::Loans
+        {
+            let size = queued.received.len() + queued.missing_bytes;
+            if self.held[Share::Loans as usize].has_fair_room(size as u64) {
+                queued.received.reserve_exact(queued.missing_bytes);
+                self.sink.extend_window(call.stream, size);
+                self.hold(slot, Share::Loans, size as u64);
+            } else if rejects && size > EDGE_STREAM_WINDOW_BYTES_NARROW as usize {
+                self.refuse(
+                    slot,
+                    "a burst through a proxy exceeds the memory of clients",
+                );
+            }
+        }
+    }
+
+    /// Runs a complete request on a loan, if stalled uploads have stopped the queue. Returns whether it did.
+    pub(crate) fn pass_stalled(&mut self, slot: u32, size: u64) -> bool {
+        let call = &self.calls[slot as usize];
+        let passes = matches!(&call.state, State::Queued(queued) if queued.missing_bytes == 0)
+            && self.now.since(call.asked.max(self.progress.admissions)) >= PASSING_DELAY
+            && !self.must_yield()
+            && (call.has_booked(Share::Loans, size)
+                || self.held[Share::Loans as usize].has_fair_room(size));
+        if passes {
+            self.resume(slot, Share::Loans, size);
+            // The next pass polls the queue again.
+            self.has_new_awaited = true;
+        }
+        passes
     }
 
     /// Books the response to a read. Returns false if there is no room; the call is queued or rejected then.
@@ -179,9 +199,9 @@ impl<S: Sink> Calls<S> {
             return true;
         }
         let request_bytes = message.len() as u64;
-        if self.fits(Share::Waiting, request_bytes) {
+        if self.room(Share::Waiting, request_bytes) == Room::Free {
             self.hold(slot, Share::Waiting, request_bytes);
-            self.queue(slot, Share::Listings, size + request_bytes);
+            self.queue(slot, Share::Listings, size + request_bytes, 0);
         } else {
             self.refuse(slot, LISTINGS_FULL);
         }
@@ -191,58 +211,42 @@ impl<S: Sink> Calls<S> {
     /// Queues a write until its response has room. Its request stays booked meanwhile.
     pub(super) fn book_write(&mut self, slot: u32, response_bytes: u64) {
         let request_bytes = self.calls[slot as usize].held.1;
-        self.queue(slot, Share::Writes, response_bytes.max(request_bytes));
+        self.queue(slot, Share::Writes, response_bytes.max(request_bytes), 0);
     }
 
     /// Continues the calls that have room now. Returns whether there were any.
     pub(super) fn admit_queued(&mut self, cx: &mut Context<'_>) -> bool {
-        let (mut has_admitted, mut retries) = (false, false);
+        let mut has_admitted = false;
         for share in [Share::Calls, Share::Listings, Share::Writes] {
             while !self.must_yield()
-                && let Some((slot, size)) = self.first_queued(share)
+                && let Some((slot, size)) = { self.queued(share).next() }
             {
-                let is_at_limit = self.exceeds_own_limit(share, size);
-                let is_first = self.is_first_in_line(share, is_at_limit, cx);
-                if !(is_first && self.fits(share, size)) {
-                    retries |= is_first || is_at_limit;
-                    if is_first && !is_at_limit {
-                        self.edge.budget.note_contention(share, self.now);
-                    }
+                let (held, room) = (&self.held[share as usize], self.room(share, size));
+                let queue = &mut self.queues.get_or_insert_default()[share as usize];
+                // Each call has its own deadline.
+                let waiter = queue
+                    .waiter
+                    .get_or_insert_with(|| Waiter::new(held, Duration::MAX));
+                if waiter.poll(held, room, cx).is_pending() {
                     break;
                 }
-                self.resume(slot, size);
-                has_admitted = true;
+                // The connection's next call begins at the end of the line.
+                queue.waiter = None;
+                queue.calls.pop();
+                self.resume(slot, share, size);
+                (has_admitted, self.progress.admissions) = (true, self.now);
             }
         }
-        self.queues.take_if(|queues| queues.len() == 0);
-        if let Some(queues) = self.queues.as_mut().filter(|_| retries) {
-            let sleep = || self.edge.clock.sleep(EDGE_MEMORY_RETRY);
-            let retry = queues.retry.get_or_insert_with(sleep);
-            while retry.as_mut().poll(cx).is_ready() {
-                *retry = sleep();
-            }
+        if self.queued_count() == 0 {
+            self.queues = None;
         }
         has_admitted
     }
 
-    /// Ends a queued call at its deadline. Without one, it waits for as long as a request may take.
-    pub(super) fn end_if_overdue(&mut self, slot: u32, share: Share) {
-        let call = &self.calls[slot as usize];
-        let (end, status) = match call.deadline {
-            Some(deadline) => (deadline, status::DEADLINE_EXCEEDED),
-            None => (
-                call.touched + self.edge.config.request_timeout,
-                status::TOO_MANY_REQUESTS,
-            ),
-        };
-        if end <= self.now {
-            self.note_overload(match share {
-                Share::Calls => CALLS_FULL,
-                Share::Writes => WRITES_FULL,
-                _ => LISTINGS_FULL,
-            });
-            self.end(slot, &status);
-        }
+    pub(super) fn leave_queue(&mut self, queued: &Queued) {
+        let queue = &mut self.queues.get_or_insert_default()[queued.share as usize];
+        queue.calls.remove(queued.turn);
+        queue.waiter.take_if(|_| queue.calls.is_empty());
     }
 
     /// Takes bytes for a small request while memory is far from its limits. That is checked once for many requests.
@@ -266,32 +270,26 @@ impl<S: Sink> Calls<S> {
         true
     }
 
-    /// Returns whether the connection may hold `size` bytes more.
-    fn fits(&self, share: Share, size: u64) -> bool {
+    /// Tests whether the connection may hold `size` bytes more, for a call that can wait.
+    fn room(&self, share: Share, size: u64) -> Room {
+        let (own, own_max) = (self.own_bytes(share), self.edge.connection_bytes_max(share));
         // Responses to writes are never given up for room. So a light connection may use the reserve above their share.
-        if matches!(share, Share::Writes)
-            && self.own_bytes(share) + size <= self.edge.message_size_bytes_max()
+        if share == Share::Writes
+            && own + size <= self.edge.message_size_bytes_max()
+            && self.edge.budget.admits(share, size, Urgency::High)
         {
-            return self.edge.budget.admits(share, size, Urgency::High);
+            return Room::Free;
+        }
+        // Large calls leave a part of the connection's limit to small ones.
+        if own + size.min(own_max / 2) + (16 * size).min(own_max / 16) > own_max {
+            return Room::OwnLimit;
         }
         // Only a flood of small calls counts against a small call.
-        let own_bytes_max = if size <= EDGE_LIGHT_BYTES_MAX && share != Share::Waiting {
-            let queued = self.queues.as_ref().map_or(0, |queues| queues.len());
-            (self.calls.len() - queued) as u64 * EDGE_LIGHT_BYTES_MAX
-        } else {
-            u64::MAX
+        let counted_max = match size <= EDGE_LIGHT_BYTES_MAX && share != Share::Waiting {
+            true => (self.calls.len() - self.queued_count()) as u64 * EDGE_LIGHT_BYTES_MAX,
+            false => u64::MAX,
         };
-        // The limits are soft, so that a very large call need not wait for an empty share.
-        let counted = size.min(self.edge.budget.reserve_bytes(share));
-        !self.exceeds_own_limit(share, size)
-            && self.held[share as usize].has_fair_room_beside(own_bytes_max, counted)
-    }
-
-    /// Large calls leave a part of the connection's limit to small ones.
-    fn exceeds_own_limit(&self, share: Share, size: u64) -> bool {
-        let bytes_max = self.edge.connection_bytes_max(share);
-        let spare = (16 * size).min(bytes_max / 16);
-        self.own_bytes(share) + size.min(bytes_max / 2) + spare > bytes_max
+        self.held[share as usize].room(counted_max, size)
     }
 
     /// Returns the bytes of this connection, with the requests that it has passed to the source of a migration.
@@ -302,16 +300,16 @@ impl<S: Sink> Calls<S> {
 
     /// Returns whether a call gets `size` bytes ahead of the calls that wait.
     fn may_pass(&self, share: Share, size: u64) -> bool {
-        let is_next =
-            || self.first_queued(share).is_none() && self.held[share as usize].may_pass_line();
-        (size <= EDGE_LIGHT_BYTES_MAX || is_next()) && self.fits(share, size)
+        (size <= EDGE_LIGHT_BYTES_MAX || !self.waits_for(share))
+            && self.held[share as usize].may_pass_line(size)
+            && self.room(share, size) == Room::Free
     }
 
-    fn queue(&mut self, slot: u32, share: Share, size: u64) {
-        let queue = self.queues.get_or_insert_default().of(share);
-        let turn = queue.calls.push(0, EDGE_CALL_BYTES + size, (slot, size));
-        let held = &self.held[share as usize];
-        queue.place.get_or_insert_with(|| Place::new(held));
+    pub(super) fn queue(&mut self, slot: u32, share: Share, size: u64, missing_bytes: usize) {
+        let queue = &mut self.queues.get_or_insert_default()[share as usize];
+        let turn = queue
+            .calls
+            .push((0, 0), EDGE_CALL_BYTES + size, (slot, size));
         // The next pass registers the waker.
         self.has_new_awaited = true;
         let call = &mut self.calls[slot as usize];
@@ -319,55 +317,50 @@ impl<S: Sink> Calls<S> {
             State::Receiving(assembler) => std::mem::take(assembler),
             _ => Assembler::default(),
         };
-        call.touched = self.now;
+        (call.asked, call.stall) = (self.now, Default::default());
         call.state = State::Queued(Box::new(Queued {
             share,
             turn,
             assembler,
             received: Vec::new(),
             has_ended: false,
+            missing_bytes,
         }));
     }
 
-    /// Returns the slot and the size of the call that is next.
-    fn first_queued(&self, share: Share) -> Option<(u32, u64)> {
-        let queues = self.queues.as_ref()?;
-        let queue = match share {
-            Share::Calls => &queues.requests,
-            Share::Writes => &queues.writes,
-            _ => &queues.reads,
-        };
-        queue.calls.iter().next().map(|(_, call)| *call)
+    /// Returns the slots and the sizes of the calls in a queue.
+    pub(crate) fn queued(&self, share: Share) -> impl Iterator<Item = (u32, u64)> {
+        let calls = self
+            .queues
+            .iter()
+            .flat_map(move |all| all[share as usize].calls.iter());
+        calls.map(|(_, call)| *call)
     }
 
-    fn is_first_in_line(&mut self, share: Share, is_at_limit: bool, cx: &Context<'_>) -> bool {
-        let held = &self.held[share as usize];
-        let place = &mut self.queues.get_or_insert_default().of(share).place;
-        let place = place.get_or_insert_with(|| Place::new(held));
-        place.is_first(held, is_at_limit, cx.waker())
+    fn queued_count(&self) -> usize {
+        let queues = self.queues.iter().flat_map(|all| all.iter());
+        queues.map(|queue| queue.calls.len()).sum()
     }
 
-    /// Continues the first call of a queue.
-    fn resume(&mut self, slot: u32, size: u64) {
+    /// Continues a call with `size` bytes of a share.
+    fn resume(&mut self, slot: u32, share: Share, size: u64) {
         let call = &mut self.calls[slot as usize];
-        let state = std::mem::replace(&mut call.state, State::Waiting);
-        let (State::Queued(queued), Some(queues)) = (state, &mut self.queues) else {
+        let State::Queued(queued) = std::mem::replace(&mut call.state, State::Waiting) else {
             unreachable!("a call leaves its queue when it ends");
         };
-        let queue = queues.of(queued.share);
-        queue.calls.pop();
-        // The connection's next call begins at the end of the line.
-        queue.place = None;
-        call.touched = self.now;
+        call.asked = self.now;
         let (method, message) = (call.method, call.message.clone());
-        self.hold(slot, queued.share, size);
+        self.leave_queue(&queued);
+        if share != Share::Writes || size > 0 {
+            self.hold(slot, share, size);
+        }
         match message.map(|message| self.edge.read(method, message)) {
             Some(Ok(method::Call::Ask(request))) => self.ask(slot, Question::Unary(request)),
             Some(other) => self.end(slot, &other.err().unwrap_or(status::WRONG_ANSWER)),
             None => {
                 let sent_size = queued.assembler.next_size(&queued.received).unwrap_or(size);
                 self.calls[slot as usize].state = State::Receiving(queued.assembler);
-                if sent_size + FRAME_PREFIX_BYTES as u64 > queued.received.len() as u64 {
+                if queued.missing_bytes > 0 {
                     self.expect_message(slot, sent_size);
                 }
                 self.receive(slot, &queued.received, queued.has_ended);

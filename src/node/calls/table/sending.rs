@@ -157,14 +157,15 @@ impl<S: Sink> Calls<S> {
         let mut room = share;
         let stream = call.stream;
         let sent = body.send(&mut room, |data| self.sink.data(stream, data));
-        if room < share {
-            call.touched = self.now;
-            if call.held.0 == Share::Listings {
-                self.last_sent = self.now;
-            }
-            self.room -= share - room;
-        }
+        self.room -= share - room;
+        call.stall.note(share - room, self.now);
         let held = body.held_bytes();
+        if room < share && matches!(call.held.0, Share::Listings | Share::Writes) {
+            self.progress.responses = self.now;
+            if matches!(call.state, State::Large(_)) {
+                self.progress.pages = self.now;
+            }
+        }
         // Responses that leave in pieces count their own messages.
         if sent == Sent::Done
             && room < share
@@ -201,6 +202,7 @@ impl<S: Sink> Calls<S> {
 
     /// Goes on after a message was sent. Returns true if the call may have a further one.
     fn finish_message(&mut self, slot: u32) -> bool {
+        self.calls[slot as usize].stall = Default::default();
         match self.calls[slot as usize].state {
             State::Stream(_) | State::Recipe(_) | State::Passed(_) | State::KeepAlives(_) => {
                 return true;

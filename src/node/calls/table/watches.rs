@@ -8,10 +8,12 @@ use kontiki_etcd::api::{form, status};
 use super::{Calls, Sink};
 use crate::budget::Share;
 use crate::calls::call::{Body, State, Stream};
-use crate::limits::{EDGE_SPENT_STREAMS_MAX, WATCH_BYTES};
+use crate::limits::{EDGE_LIGHT_BYTES_MAX, EDGE_SPENT_STREAMS_MAX, WATCH_BYTES};
 use crate::observe::counters::count;
 use crate::observe::observer::Source;
 use crate::wire::grpc::Assembler;
+
+const WATCHES_FULL: &str = "watches exceed their memory budget";
 
 impl<S: Sink> Calls<S> {
     /// Takes messages of a watch stream. Its watches go on after the last one.
@@ -28,7 +30,13 @@ impl<S: Sink> Calls<S> {
             };
             let request = match stream.assembler.take(&mut data, size_max) {
                 Ok(Some(message)) => form::decode(message),
-                Ok(None) => break,
+                Ok(None)
+                    if stream.assembler.held_bytes() as u64 <= EDGE_LIGHT_BYTES_MAX
+                        || self.held[Share::Watches as usize].has_fair_room(0) =>
+                {
+                    break;
+                }
+                Ok(None) => return self.refuse(slot, WATCHES_FULL),
                 Err(status) => Err(status),
             };
             count(&self.edge.counters().of(Method::Watch).messages_received);
@@ -101,7 +109,7 @@ impl<S: Sink> Calls<S> {
         let is_new = matches!(request.request_union, Some(RequestUnion::CreateRequest(_)));
         let has_room = !is_new || self.held[Share::Watches as usize].has_fair_room(WATCH_BYTES);
         if !has_room {
-            self.note_overload("watches exceed their memory budget");
+            self.note_overload(WATCHES_FULL);
         }
         self.edge
             .watches

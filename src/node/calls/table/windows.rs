@@ -10,10 +10,11 @@ use kontiki_engine::base::Instant;
 
 use super::{Calls, Sink};
 use crate::budget::Share;
+use crate::budget::stall::StallClock;
 use crate::calls::call::State;
 use crate::limits::{
-    EDGE_CALL_BYTES, EDGE_STREAM_WINDOW_BYTES, EDGE_STREAM_WINDOW_BYTES_NARROW,
-    EDGE_STREAM_WINDOW_BYTES_WIDE,
+    EDGE_CALL_BYTES, EDGE_LIGHT_BYTES_MAX, EDGE_STREAM_WINDOW_BYTES,
+    EDGE_STREAM_WINDOW_BYTES_NARROW, EDGE_STREAM_WINDOW_BYTES_WIDE,
 };
 
 /// Size of a frame that is taken for a part of a large message.
@@ -27,7 +28,7 @@ pub(super) struct Windows {
     /// Permission for a wide window.
     wide: Option<Arc<()>>,
     /// Time of the last large frame.
-    pub(super) last_large: Instant,
+    last_large: Instant,
 }
 
 impl Windows {
@@ -41,8 +42,8 @@ impl Windows {
 }
 
 impl<S: Sink> Calls<S> {
-    /// Notes a frame with data of a call.
-    pub(crate) fn note_frame(&mut self, size: usize) {
+    /// Notes a frame with data of a call, before the call receives it. Returns whether it continues a large upload.
+    pub(crate) fn note_frame(&mut self, slot: u32, size: usize) -> bool {
         if size >= LARGE_FRAME_BYTES {
             let windows = &mut self.windows;
             windows.last_large = self.now;
@@ -51,6 +52,14 @@ impl<S: Sink> Calls<S> {
                 self.sink.set_stream_windows(windows.bytes());
             }
         }
+        let call = &mut self.calls[slot as usize];
+        if call.is_uploading() {
+            call.stall.note(size, self.now);
+            self.progress.uploads.note(size, self.now);
+        } else if matches!(call.state, State::Receiving(_)) && size > 0 {
+            call.stall = StallClock::started(self.now);
+        }
+        call.is_uploading() && call.held.1 > EDGE_CALL_BYTES + EDGE_LIGHT_BYTES_MAX
     }
 
     /// Returns whether [`Self::restore_windows`] has nothing left to do.
@@ -87,8 +96,8 @@ impl<S: Sink> Calls<S> {
     /// Ends a narrow or wide window that is no longer needed. Called at each tick, because each change costs both sides
     /// a pass over all streams.
     pub(super) fn restore_windows(&mut self) {
+        self.windows.is_narrow = self.waits_for(Share::Calls);
         let windows = &mut self.windows;
-        windows.is_narrow = self.queues.as_ref().is_some_and(|it| it.has_requests());
         if self.now.since(windows.last_large) >= WIDE_TIME {
             windows.wide = None;
         }

@@ -21,8 +21,8 @@ use super::numbers::ByNumber;
 use super::stream::Stream;
 use crate::calls::edge::Edge;
 use crate::limits::{
-    CHANGES_BYTES_MIN, WATCH_BYTES, WATCH_LEADER_LOOK, WATCH_STALL_MAX, WATCH_STREAM_BYTES_MAX,
-    WATCH_STREAM_FRAMES_MAX, WATCHES_BEGINNING_MAX, WATCHES_READING_MAX,
+    CHANGES_BYTES_MIN, WATCH_BYTES, WATCH_STREAM_BYTES_MAX, WATCH_STREAM_FRAMES_MAX,
+    WATCHES_BEGINNING_MAX, WATCHES_READING_MAX,
 };
 use crate::observe::counters::EdgeCounters;
 
@@ -265,17 +265,16 @@ impl Hub {
     }
 
     /// Drops the pins of lagging clients, and ends the streams of stalled ones while memory is short.
-    /// Called once in each [`WATCH_LEADER_LOOK`].
     pub(super) fn end_stalled_streams(&mut self, edge: &Edge) {
+        let now = edge.clock.now();
         let is_short = !self.starved.is_empty() || !fits_share(edge, CHANGES_BYTES_MAX);
         for stream in self.streams.values_mut() {
-            stream.pins.expire(stream.stalled);
             let readable = stream.unread.open_bytes().unwrap_or(stream.unread.bytes);
-            if readable + stream.unread.taken_bytes == 0 {
-                continue;
-            }
-            stream.stalled += WATCH_LEADER_LOOK;
-            if is_short && stream.stalled > WATCH_STALL_MAX {
+            let stall = stream
+                .stall
+                .read(readable + stream.unread.taken_bytes > 0, now);
+            stream.pins.expire(stall);
+            if is_short && stall.is_long() {
                 edge.notes
                     .overload("a watch client does not read its events");
                 stream.abort(watch::STALLED);

@@ -56,6 +56,7 @@ pub use self::serve::serve_watches;
 use self::stream::{Encoded, Stream};
 use self::unread::Unread;
 use super::edge::Edge;
+use crate::budget::stall::StallClock;
 use crate::budget::{Budget, Share};
 use crate::driver::demand::Demand;
 use crate::driver::router::{Doorbell, Router, Session};
@@ -174,7 +175,7 @@ impl Watches {
             live: LiveWatches::default(),
             pins: Pins::default(),
             unread: Unread::new(Rc::clone(&hub.memory)),
-            stalled: Duration::ZERO,
+            stall: StallClock::default(),
             awaits_much: false,
             is_aborted: false,
             behind: VecDeque::new(),
@@ -269,7 +270,7 @@ impl Watches {
             return Output::Nothing;
         };
         let responses = found.unread.responses;
-        found.stalled = Duration::ZERO;
+        found.stall = StallClock::default();
         let output = match found.unread.pop() {
             Some(frame) => {
                 let sent = responses - found.unread.responses;
@@ -297,7 +298,7 @@ impl Watches {
     /// Notes that the client has taken a part of a frame.
     pub(super) fn note_reading(&self, stream: u32) {
         if let Some(found) = self.hub.borrow_mut().streams.get_mut(&stream) {
-            found.stalled = Duration::ZERO;
+            found.stall = StallClock::default();
         }
     }
 
@@ -462,6 +463,7 @@ impl Watches {
         let request = ClientRequest {
             booked_bytes: None,
             interest: None,
+            group: 0,
             ticket: self.session.ticket(number),
             deadline: edge.clock.now() + REQUEST_TIME_MAX,
             caller,

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use kontiki_engine::keyspace::compact::Pin;
 
-use crate::limits::{WATCH_LEADER_LOOK, WATCH_PINNED_MAX, WATCH_STALL_MAX};
+use crate::budget::stall::Stall;
+use crate::limits::{WATCH_LEADER_LOOK, WATCH_PINNED_MAX};
 
 #[derive(Default)]
 pub(super) struct Pins {
@@ -41,10 +42,10 @@ impl Pins {
         }
     }
 
-    /// Drops the pins after their time. Called once in each [`WATCH_LEADER_LOOK`], with the time since the client has read.
-    pub(super) fn expire(&mut self, stalled: Duration) {
+    /// Drops the pins after their time. Called once in each [`WATCH_LEADER_LOOK`].
+    pub(super) fn expire(&mut self, stall: Stall) {
         self.age += WATCH_LEADER_LOOK;
-        if self.by_watch.is_empty() || stalled > WATCH_STALL_MAX || self.age > WATCH_PINNED_MAX {
+        if self.by_watch.is_empty() || stall.is_long() || self.age > WATCH_PINNED_MAX {
             *self = Pins::default();
         }
     }
@@ -62,7 +63,7 @@ mod tests {
         let (mut pins, pin) = (Pins::default(), Keyspace::new().pin_events(1, None));
         pins.insert(7, Some(&pin));
         for looks in 1..100 {
-            pins.expire(Duration::ZERO);
+            pins.expire(Stall(Duration::ZERO));
             pins.renew(7, Some(&pin));
             assert_eq!(
                 pins.of(7).is_some(),

@@ -116,6 +116,7 @@ impl Stream {
             let request = ClientRequest {
                 booked_bytes: None,
                 interest: None,
+                group: 0,
                 ticket: session.ticket(number),
                 deadline: edge.clock.now() + edge.config.request_timeout,
                 caller: Caller::Member,
@@ -142,7 +143,7 @@ impl Hub {
             && !had_events
             && let Some(header) = watch.progress(&self.sources)
             && let Some(stream) = self.streams.get(&watch.stream)
-            && (stream.stalled.is_zero() || !stream.is_full(edge))
+            && (stream.stall.is_stopped() || !stream.is_full(edge))
         {
             let (stream, watch_id) = (watch.stream, watch.id);
             self.respond_progress(edge, stream, watch_id, header);

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
-use std::time::Duration;
 
 use kontiki_engine::base::ShardId;
 use kontiki_engine::keyspace::events::Event;
@@ -18,6 +17,7 @@ use super::progress::{LiveWatches, Progress};
 use super::unread::{Pieces, Unread};
 use super::{Inbox, Watch};
 use crate::budget::Share;
+use crate::budget::stall::StallClock;
 use crate::calls::edge::Edge;
 use crate::limits::WATCH_STREAM_BYTES_MAX;
 use crate::observe::observer::Source;
@@ -36,8 +36,7 @@ pub(super) struct Stream {
     /// New watches that wait for those of another shard, because clients expect responses in the order of their requests.
     pub(super) deferred: VecDeque<(ShardId, u32)>,
     pub(super) unread: Unread,
-    /// Time since the client took any byte, while there are unread responses.
-    pub(super) stalled: Duration,
+    pub(super) stall: StallClock,
     /// Set while one of its watches awaits a full-sized response of a shard. The others ask for small ones.
     pub(super) awaits_much: bool,
     /// Watches that go on once the client has read enough. A watch in the middle of a large response comes first.

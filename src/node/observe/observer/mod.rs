@@ -342,6 +342,7 @@ impl Observer {
         let request = ClientRequest {
             booked_bytes: None,
             interest: None,
+            group: 0,
             ticket,
             deadline: self.clock.now() + self.request_timeout,
             caller: Caller::Token(token),

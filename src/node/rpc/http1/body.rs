@@ -78,20 +78,14 @@ pub(super) async fn collect(
 ) -> Result<bool, Refusal> {
     loop {
         progress.phase.set(Phase::Queued);
-        let before = into.booked_bytes();
-        poll_fn(|cx| into.poll_room(cx)).await;
-        progress
-            .body_bytes
-            .update(|bytes| bytes + (into.booked_bytes() - before) as u64);
+        into.await_room().await;
         progress.phase.set(Phase::Receiving);
         let frame = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await;
         let Some(frame) = frame.transpose().map_err(|_| Refusal::Malformed)? else {
             return Ok(true);
         };
         if let Some(data) = frame.data_ref() {
-            progress
-                .body_bytes
-                .update(|bytes| bytes + data.len() as u64);
+            progress.body_bytes.update(|bytes| bytes + data.len());
             if !into.push(data) {
                 return Ok(false);
             }

@@ -82,7 +82,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> hyper::rt::Write for Line<IO> {
         let taken = self.wire.poll_append(cx, &[IoSlice::new(part)]);
         self.progress.is_blocked.set(taken.is_pending());
         if taken.is_ready() {
-            self.progress.writes.update(|count| count + 1);
+            self.progress.stall.take();
             self.must_yield = part.len() < bytes.len();
         }
         taken

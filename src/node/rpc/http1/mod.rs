@@ -30,12 +30,13 @@ use self::body::ResponseBody;
 use self::line::Line;
 use self::progress::{Phase, Progress, Serving};
 use crate::budget::Share;
+use crate::budget::stall::StallClock;
 use crate::calls::connections::Admission;
 use crate::calls::connections::Client;
 use crate::calls::edge::Edge;
 use crate::limits::{
     EDGE_HTTP1_HEAD_BYTES_MAX, EDGE_HTTP1_HEADERS_MAX, EDGE_HTTP1_IDLE_MS_MAX,
-    EDGE_HTTP1_LINGER_BYTES_MAX, EDGE_HTTP1_LINGER_MS_MAX, EDGE_STALL_MS_SHORT,
+    EDGE_HTTP1_LINGER_BYTES_MAX, EDGE_HTTP1_LINGER_MS_MAX, EDGE_STALL_MS_SHORT, EDGE_TICK_MS,
 };
 use crate::observe::counters::count;
 use crate::web::gateway::{self, WebSocketCall};
@@ -88,9 +89,12 @@ where
         .max_headers(EDGE_HTTP1_HEADERS_MAX)
         .serve_connection(Line::new(wire, Rc::clone(&requests.progress)), service);
     let idle = Duration::from_millis(EDGE_HTTP1_IDLE_MS_MAX);
-    let short = Duration::from_millis(EDGE_STALL_MS_SHORT);
-    let mut timer = edge.clock.sleep(short);
-    let (mut finished, mut quiet_since) = (0, edge.clock.now());
+    let tick = Duration::from_millis(EDGE_TICK_MS);
+    let mut timer = edge.clock.sleep(tick);
+    requests
+        .progress
+        .stall
+        .set(StallClock::started(edge.clock.now()));
     let (mut stopping, mut is_parked) = (false, false);
     let ended = poll_fn(|cx| {
         if !stopping && admission.is_stopping(cx.waker()) {
@@ -103,33 +107,29 @@ where
         let progress = &requests.progress;
         if is_parked && !progress.is_between_requests() {
             // The time of a request begins with its first byte.
-            (is_parked, quiet_since) = (false, edge.clock.now());
-            timer = edge.clock.sleep(short);
+            is_parked = false;
+            progress.stall.set(StallClock::started(edge.clock.now()));
+            timer = edge.clock.sleep(tick);
         }
         while timer.as_mut().poll(cx).is_ready() {
-            let now = edge.clock.now();
-            if progress.phase.get() == Phase::Serving
-                && progress.count() == finished
-                && now.since(quiet_since) >= idle
-            {
+            let stall = progress.stall(edge.clock.now());
+            let (phase, is_blocked) = (progress.phase.get(), progress.is_blocked.get());
+            let is_over = stall.0 >= idle
+                || stall.is_fatal(edge.needs_http1_memory(phase == Phase::Receiving, is_blocked));
+            is_parked = progress.is_between_requests();
+            if is_over && phase == Phase::Serving && !is_blocked {
                 // A late response is no stall of the client. The next turn checks whether the client has gone.
                 progress.phase.set(Phase::Calling);
                 cx.waker().wake_by_ref();
-            }
-            if progress.count() != finished || progress.waits_for_server() {
-                (finished, quiet_since) = (progress.count(), now);
-            }
-            let is_in_the_way = progress.is_blocked.get()
-                && (edge.budget.is_half_full(Share::Buffers) || edge.has_waiting_readers())
-                || progress.phase.get() == Phase::Receiving
-                    && edge.budget.is_contended(Share::Calls, now);
-            is_parked = progress.is_between_requests();
-            // A close races with the client's next request, which many clients do not retry.
-            let may_stay = is_parked && !are_connections_scarce(&edge);
-            if !may_stay && now.since(quiet_since) >= if is_in_the_way { short } else { idle } {
+            } else if is_over && (!is_parked || are_connections_scarce(&edge)) {
+                // An idle connection stays if it can: a close races with the next request, which many clients do not retry.
                 return Poll::Ready(None);
             }
-            timer = edge.clock.sleep(if is_parked { idle } else { short });
+            timer = edge.clock.sleep(match phase {
+                _ if is_parked => idle,
+                Phase::Calling if !is_blocked => Duration::from_millis(EDGE_STALL_MS_SHORT),
+                _ => tick,
+            });
         }
         Poll::Pending
     })

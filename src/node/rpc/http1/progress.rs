@@ -3,18 +3,19 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-/// Bytes of a body that count as progress. A trickle must not keep the memory of a whole body.
-const BODY_STEP_BYTES: u64 = 8 << 10;
+use kontiki_engine::base::Instant;
+
+use crate::budget::stall::{Stall, StallClock};
 
 #[derive(Default)]
 pub(super) struct Progress {
     pub(super) phase: Cell<Phase>,
     /// Requests whose response the library has taken as a whole.
     pub(super) responses: Cell<u64>,
-    /// Writes that the wire has taken.
-    pub(super) writes: Cell<u64>,
-    /// Booked and received bytes of bodies for the gateway. So the end of a wait for memory counts as progress.
-    pub(super) body_bytes: Cell<u64>,
+    /// Stopped by each write and each response. The next tick starts it again.
+    pub(super) stall: Cell<StallClock>,
+    /// Bytes of bodies for the gateway since the last tick.
+    pub(super) body_bytes: Cell<usize>,
     /// Set from the first byte of a request until its response.
     pub(super) has_request: Cell<bool>,
     /// Set while the socket takes no more.
@@ -38,18 +39,20 @@ pub(super) enum Phase {
 }
 
 impl Progress {
-    /// Returns a number that grows while the client sends bodies or reads responses.
-    pub(super) fn count(&self) -> u64 {
-        self.responses.get() + self.writes.get() + self.body_bytes.get() / BODY_STEP_BYTES
-    }
-
     /// Returns whether all responses are sent, and the next request has not begun.
     pub(super) fn is_between_requests(&self) -> bool {
         self.phase.get() == Phase::Idle && !self.has_request.get() && !self.is_blocked.get()
     }
 
-    pub(super) fn waits_for_server(&self) -> bool {
-        matches!(self.phase.get(), Phase::Queued | Phase::Calling) && !self.is_blocked.get()
+    /// Reads the stall clock at a tick.
+    pub(super) fn stall(&self, now: Instant) -> Stall {
+        let waits_for_server =
+            matches!(self.phase.get(), Phase::Queued | Phase::Calling) && !self.is_blocked.get();
+        let mut clock = self.stall.get();
+        clock.note(self.body_bytes.take(), now);
+        let stall = clock.read(!waits_for_server, now);
+        self.stall.set(clock);
+        stall
     }
 }
 
@@ -67,6 +70,7 @@ impl Drop for Serving {
     fn drop(&mut self) {
         self.0.phase.set(Phase::Idle);
         self.0.has_request.set(false);
+        self.0.stall.take();
         self.0.responses.update(|count| count + 1);
     }
 }

@@ -4,6 +4,7 @@
 //! while others could go on, and never hold more than its budgets: a client that floods, stalls or breaks the protocol
 //! loses its connection or its call, and other clients do not notice.
 
+mod backlog;
 mod moving;
 mod pages;
 mod streams;
@@ -18,19 +19,21 @@ use futures_lite::{AsyncRead, AsyncWrite};
 use kontiki_engine::base::Instant;
 use kontiki_http2::FRAME_BYTES_MAX;
 
+use self::backlog::Backlog;
 use self::moving::Departure;
 pub use self::moving::Moving;
 use self::pages::PageStreams;
 use self::streams::{Connection, server_settings};
 use crate::budget::Share;
+use crate::budget::stall::StallClock;
 use crate::calls::connections::Admission;
 use crate::calls::connections::Client;
 use crate::calls::edge::Edge;
 use crate::calls::table::Calls;
+use crate::io::core_clock::Sleep;
 use crate::io::executor::note_heavy_work;
 use crate::limits::{
-    EDGE_DRAIN_MS_MAX, EDGE_FIRST_BYTES_MS_MAX, EDGE_STALL_MS_MAX, EDGE_STALL_MS_SHORT,
-    EDGE_TICK_MS, EDGE_TURN_PASSES_MAX,
+    EDGE_DRAIN_MS_MAX, EDGE_FIRST_BYTES_MS_MAX, EDGE_TICK_MS, EDGE_TURN_PASSES_MAX,
 };
 use crate::wire::{Liveness, Wire, time};
 
@@ -49,6 +52,7 @@ pub(super) struct Http2<IO> {
     wire: Wire<IO>,
     calls: Calls<Connection>,
     pages: PageStreams,
+    backlog: Backlog,
     /// Set once all is said: the last bytes leave.
     closing: bool,
     /// Time of the next deadline, and its timer.
@@ -59,8 +63,8 @@ pub(super) struct Http2<IO> {
     now: Instant,
     began: Instant,
     liveness: Liveness,
-    /// Time at which the socket last took bytes, and their number then.
-    drained: (Instant, u64),
+    /// Runs while the socket takes no bytes.
+    stall: StallClock,
     /// Received and sent bytes that the counters of the core have.
     counted: (u64, u64),
     /// End of the shutdown, once it has begun.
@@ -76,8 +80,6 @@ struct HeldPong {
     /// Bytes that the connection had sent before the ping.
     sent_total: u64,
 }
-
-type Sleep = Pin<Box<dyn Future<Output = ()>>>;
 
 /// Reason why the server closes a connection: the client has violated the protocol, a limit or a timeout.
 struct Violation(&'static str);
@@ -112,6 +114,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
             admission,
             wire,
             pages: PageStreams::default(),
+            backlog: Backlog::default(),
             closing: false,
             timer: None,
             pong: None,
@@ -119,7 +122,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
             now,
             began: now,
             liveness: Liveness::heard_at(now),
-            drained: (now, 0),
+            stall: StallClock::default(),
             drain_until: None,
             counted: (0, 0),
         }
@@ -149,6 +152,9 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
         let totals = (self.wire.read_total, self.wire.sent_total);
         let before = std::mem::replace(&mut self.counted, totals);
         self.calls.traffic.sent_bytes += totals.1 - before.1;
+        if totals.1 > before.1 {
+            self.stall = StallClock::default();
+        }
         let counters = self.edge.counters();
         counters.received_bytes.add((totals.0 - before.0) as usize);
         counters.sent_bytes.add((totals.1 - before.1) as usize);
@@ -182,8 +188,9 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
                 self.liveness = Liveness::heard_at(self.now);
             }
             let (calls, pages) = (&mut self.calls, &mut self.pages);
-            let receive =
-                |input: &mut &[u8]| streams::receive(&self.edge, calls, pages, input, self.now);
+            let receive = |input: &mut &[u8]| {
+                streams::receive(&self.edge, calls, pages, &mut self.backlog, input, self.now)
+            };
             if let Err(closed) = self.wire.read_with(receive) {
                 // The last frame tells the reason. The connection ends whether or not the socket takes it.
                 self.wire.append(self.calls.sink.output());
@@ -196,6 +203,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
                 note_heavy_work();
                 break;
             }
+            self.backlog
+                .poll(&self.edge, &mut self.calls, &mut self.pages, cx);
             if !self.pages.is_empty() {
                 // The other half is for calls.
                 let room = output_bytes_max
@@ -309,14 +318,10 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
         if !self.calls.sink.is_ready() {
             return Err(Violation("the client sent no HTTP/2 settings"));
         }
-        if self.unsent_bytes() == 0 || self.wire.sent_total != self.drained.1 {
-            self.drained = (self.now, self.wire.sent_total);
-        }
-        let stall_ms = match self.edge.budget.is_half_full(Share::Buffers) {
-            true => EDGE_STALL_MS_SHORT,
-            false => EDGE_STALL_MS_MAX,
-        };
-        if self.now.since(self.drained.0) >= Duration::from_millis(stall_ms) {
+        self.count_bytes();
+        let has_unsent = self.unsent_bytes() > 0;
+        let stall = self.stall.read(has_unsent, self.now);
+        if stall.is_fatal(self.edge.budget.is_contended(Share::Buffers)) {
             return Err(Violation("the client stopped reading"));
         }
         if self.drain_until.is_some_and(|until| until <= self.now) {
@@ -333,9 +338,12 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
         if self.calls.shrink() {
             self.calls.sink.shrink();
         }
-        self.pages
-            .end_late(&self.edge, &mut self.calls.sink, self.now);
-        self.calls.end_late(self.now);
+        if self.calls.has_waiting() || self.pages.has_waiting() {
+            self.calls.sink.probe();
+        }
+        let is_alive = self.calls.sink.take_pong();
+        self.pages.end_late(&self.edge, &mut self.calls, is_alive);
+        self.calls.end_late(is_alive, self.now);
         Ok(())
     }
 }

@@ -5,19 +5,18 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use kontiki_engine::base::Instant;
 use kontiki_http2::{Head, Reason};
 
+use super::backlog::Backlog;
 use super::streams::{Connection, PAGE};
+use crate::budget::stall::StallClock;
 use crate::budget::{Held, Share, Urgency};
 use crate::calls::connections::Client;
 use crate::calls::edge::Edge;
-use crate::limits::{
-    EDGE_CALL_BYTES, EDGE_PAGES_MAX, EDGE_STALL_MS_MAX, EDGE_STALL_MS_SHORT, EDGE_STREAM_TURN_BYTES,
-};
+use crate::calls::table::Calls;
+use crate::limits::{EDGE_CALL_BYTES, EDGE_PAGES_MAX, EDGE_STREAM_TURN_BYTES};
 use crate::web::gateway::{Pieces, RequestBody};
 use crate::web::pages::{PageRequest, Pages, Reply};
 use crate::wire::grpc::{self, PageFields};
@@ -29,8 +28,7 @@ pub(super) struct PageStreams(VecDeque<PageStream>);
 struct PageStream {
     stream: u32,
     state: State,
-    /// Time of the last progress.
-    touched: Instant,
+    stall: StallClock,
     /// Received bytes for which the stream has got no new window.
     unreleased_bytes: usize,
     held: Held,
@@ -46,6 +44,31 @@ enum State {
 impl PageStreams {
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// Returns whether a body has no memory, and so gets no window.
+    pub(super) fn has_waiting(&self) -> bool {
+        !self.is_empty() && self.bodies().any(RequestBody::lacks_room)
+    }
+
+    pub(super) fn is_uploading(&self) -> bool {
+        self.bodies().any(|body| body.booked_bytes() > 0)
+    }
+
+    fn bodies(&self) -> impl Iterator<Item = &RequestBody> {
+        self.0.iter().filter_map(PageStream::body)
+    }
+
+    /// Lends memory to the waiting bodies, and opens their windows. `rejects` fails those that get none.
+    pub(super) fn lend(&mut self, connection: &mut Connection, rejects: bool) {
+        for page in &mut self.0 {
+            if let State::Receiving(request) = &mut page.state
+                && request.2.lacks_room()
+            {
+                page.stall = StallClock::default();
+                connection.extend_window(page.stream, request.2.take_loan(rejects));
+            }
+        }
     }
 
     /// Begins a request. `end` is set if it has no body.
@@ -80,7 +103,7 @@ impl PageStreams {
         self.0.push_back(PageStream {
             stream,
             state,
-            touched: edge.clock.now(),
+            stall: StallClock::default(),
             unreleased_bytes: 0,
             held,
         });
@@ -91,7 +114,8 @@ impl PageStreams {
     pub(super) fn receive(
         &mut self,
         edge: &Edge,
-        client: &Client,
+        calls: &Calls<Connection>,
+        backlog: &mut Backlog,
         stream: u32,
         data: &[u8],
         end: bool,
@@ -101,17 +125,18 @@ impl PageStreams {
             return false;
         };
         if let State::Receiving(mut request) = page.state {
-            // A trickle must not keep the memory of a whole body.
-            if data.len() as u64 >= EDGE_CALL_BYTES {
-                page.touched = edge.clock.now();
+            page.stall.note(data.len(), edge.clock.now());
+            if request.2.booked_bytes() > 0 {
+                backlog.note_upload(data.len(), &calls.sink);
             }
             page.unreleased_bytes += data.len();
             // curl can hang after a response that overtakes its request, so a rejection for memory waits for the end.
-            page.state = if (request.2.push(data) || request.2.lacks_memory()) && !end {
+            page.state = if (request.2.push(data) || request.2.is_rejected()) && !end {
                 State::Receiving(request)
             } else {
                 let (pages, fields, body) = *request;
-                State::Waiting(Box::pin(answer(pages, client.address, fields, Some(body))))
+                let address = calls.client.address;
+                State::Waiting(Box::pin(answer(pages, address, fields, Some(body))))
             };
         }
         let is_receiving = matches!(page.state, State::Receiving(_));
@@ -133,18 +158,13 @@ impl PageStreams {
     ) -> bool {
         let (mut progressed, mut served) = (false, 0);
         // As with gRPC, a connection books a part of the share, and has one place in its line.
-        let bodies = || self.0.iter().filter_map(PageStream::body);
-        let mut booked: usize = bodies().map(RequestBody::booked_bytes).sum();
-        let mut is_in_line = bodies().any(RequestBody::is_waiting);
+        let mut booked: usize = self.bodies().map(RequestBody::booked_bytes).sum();
+        let mut is_in_line = self.bodies().any(RequestBody::is_waiting);
         self.0.retain_mut(|page| {
-            let is_new = page.body().is_some_and(RequestBody::is_new);
-            let is_behind =
-                is_new && (is_in_line || booked as u64 >= edge.connection_bytes_max(Share::Calls));
-            if is_behind || page.body().is_some_and(RequestBody::is_waiting) {
-                // The client gets no window meanwhile, so it has not stalled.
-                page.touched = edge.clock.now();
-            }
-            if is_behind {
+            let is_new = page
+                .body()
+                .is_some_and(|body| body.lacks_room() && !body.is_waiting());
+            if is_new && (is_in_line || booked as u64 >= edge.connection_bytes_max(Share::Calls)) {
                 return true;
             }
             let has_room = room > 0;
@@ -154,7 +174,7 @@ impl PageStreams {
                 is_in_line |= body.is_waiting();
             }
             if step.is_ready() {
-                (progressed, page.touched) = (true, edge.clock.now());
+                (progressed, page.stall) = (true, StallClock::started(edge.clock.now()));
             }
             let stays = step != Poll::Ready(false);
             served += usize::from(stays && has_room);
@@ -168,29 +188,34 @@ impl PageStreams {
         progressed || room == 0
     }
 
-    /// Ends the requests whose client has stalled.
-    pub(super) fn end_late(&mut self, edge: &Edge, connection: &mut Connection, now: Instant) {
-        // On a slow link, a body may wait long for its turn although the client sends.
+    /// Ends the requests whose client has stalled. `is_alive` is that of [`Calls::end_late`].
+    pub(super) fn end_late(&mut self, edge: &Edge, calls: &mut Calls<Connection>, is_alive: bool) {
+        let now = edge.clock.now();
         let is_booked = |page: &PageStream| page.body().is_some_and(|body| body.booked_bytes() > 0);
-        let is_recent = |page: &PageStream| {
-            now.since(page.touched) < Duration::from_millis(EDGE_STALL_MS_SHORT)
-        };
-        let is_in_the_way = edge.budget.is_contended(Share::Calls, now)
-            && !self.0.iter().any(|page| is_booked(page) && is_recent(page));
-        self.0.retain(|page| {
-            let stall_ms = match &page.state {
-                State::Waiting(_) => return true,
-                State::Sending(rest, _) if rest.is_empty() => return true,
-                State::Sending(_, Some(_)) if edge.has_waiting_readers() => EDGE_STALL_MS_SHORT,
-                State::Receiving(request) if request.2.is_waiting() => return true,
-                State::Receiving(_) if is_in_the_way && is_booked(page) => EDGE_STALL_MS_SHORT,
-                State::Sending(..) | State::Receiving(_) => EDGE_STALL_MS_MAX,
+        // On a slow link, a body may wait long for its turn although the client sends.
+        let blocks_uploads = (edge.budget.is_contended(Share::Calls)
+            || is_alive && self.has_waiting())
+            && self
+                .0
+                .iter_mut()
+                .all(|page| !is_booked(page) || page.stall.read(true, now).is_long());
+        self.0.retain_mut(|page| {
+            let (owes_progress, is_in_the_way) = match &page.state {
+                State::Receiving(request) => (
+                    !request.2.lacks_room() && !calls.is_held_back(),
+                    blocks_uploads && is_booked(page),
+                ),
+                State::Waiting(_) => (false, false),
+                State::Sending(rest, pieces) => (
+                    !rest.is_empty(),
+                    pieces.is_some() && edge.has_waiting_readers(),
+                ),
             };
-            let stays = now.since(page.touched) < Duration::from_millis(stall_ms);
-            if !stays {
-                connection.reset(page.stream, Reason::CANCEL);
+            let ends = page.stall.read(owes_progress, now).is_fatal(is_in_the_way);
+            if ends {
+                calls.sink.reset(page.stream, Reason::CANCEL);
             }
-            stays
+            !ends
         });
     }
 }

@@ -7,6 +7,7 @@ use kontiki_engine::base::Instant;
 use kontiki_etcd::api::status::{self, Status};
 use kontiki_http2::{Closed, Event, Head, Reason, Settings};
 
+use super::backlog::Backlog;
 use super::pages::PageStreams;
 use crate::calls::connections::{Client, Offer};
 use crate::calls::edge::Edge;
@@ -46,6 +47,7 @@ pub(super) fn receive(
     edge: &Rc<Edge>,
     calls: &mut Calls<Connection>,
     pages: &mut PageStreams,
+    backlog: &mut Backlog,
     input: &mut &[u8],
     now: Instant,
 ) -> Result<(), Closed> {
@@ -89,15 +91,19 @@ pub(super) fn receive(
             Event::Trailers { stream, token, .. } => (stream, token, &[][..], true),
         };
         let is_waiting = if token == PAGE {
-            pages.receive(edge, &calls.client, stream, data, end)
+            pages.receive(edge, calls, backlog, stream, data, end)
         } else {
-            calls.note_frame(data.len());
+            if calls.note_frame(token as u32, data.len()) {
+                backlog.note_upload(data.len(), &calls.sink);
+            }
             calls.receive(token as u32, data, end);
             !end && calls.is_queued(token as u32)
         };
         // The budgets count these bytes from here on.
         if !end && !is_waiting {
             calls.sink.release(stream, data.len());
+        } else if is_waiting && token != PAGE && backlog.lends {
+            calls.lend(token as u32, backlog.rejects);
         }
     }
     calls.end_input();

@@ -1,22 +1,22 @@
 //! Body of an HTTP request, within the memory of clients.
 //!
 //! A body is booked whole, so half-received bodies cannot block each other. Without room, it waits in the same line as
-//! gRPC requests. Its connection asks the client for no more of it meanwhile.
+//! gRPC requests. Its connection asks the client for no more of it meanwhile, except with a loan.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::rc::Rc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
-use kontiki_engine::base::Instant;
+use futures_lite::future::or;
 use kontiki_etcd::api::status::{self, Status};
 
 use super::body_size_bytes_max;
-use crate::budget::fairness::{Groups, Place};
+use crate::budget::fairness::Groups;
+use crate::budget::waiter::Waiter;
 use crate::budget::{Held, Share};
 use crate::calls::edge::Edge;
-use crate::limits::{EDGE_LIGHT_BYTES_MAX, EDGE_MEMORY_RETRY, GATEWAY_CALL_BYTES};
+use crate::limits::{EDGE_LIGHT_BYTES_MAX, EDGE_LOAN_DELAY, GATEWAY_CALL_BYTES};
 
 pub(crate) struct RequestBody {
     bytes: Result<Vec<u8>, Status>,
@@ -26,19 +26,12 @@ pub(crate) struct RequestBody {
     address: Option<SocketAddr>,
     /// Memory of the body and its call. Zero until there is room.
     held: Held,
-    /// Bytes that have arrived beyond that.
+    /// Memory of a body that is received before its turn.
+    loan: Held,
+    /// Bytes that have arrived beyond both.
     unbooked: Held,
-    wait: Option<Wait>,
+    waiter: Option<Waiter>,
 }
-
-struct Wait {
-    place: Place,
-    deadline: Instant,
-    /// Time of the next attempt, and its timer.
-    timer: Option<(Instant, Sleep)>,
-}
-
-type Sleep = Pin<Box<dyn Future<Output = ()>>>;
 
 impl RequestBody {
     pub(crate) fn new(
@@ -47,7 +40,7 @@ impl RequestBody {
         user: Option<&str>,
         size_bytes: Option<u64>,
     ) -> RequestBody {
-        let groups = Groups::of(address.map(|it| it.ip()), user);
+        let groups = Groups::of(address, user);
         RequestBody {
             bytes: Ok(Vec::new()),
             size_bytes,
@@ -55,24 +48,24 @@ impl RequestBody {
             address,
             held: edge.budget.hold(Share::Calls).of(groups),
             unbooked: edge.budget.hold(Share::Waiting).of(groups),
-            wait: None,
+            loan: edge.budget.hold(Share::Loans).of(groups),
+            waiter: None,
         }
     }
 
     pub(crate) fn booked_bytes(&self) -> usize {
-        self.held.bytes()
+        self.held.bytes() + self.loan.bytes()
     }
 
-    /// Returns whether the body has not asked for room yet.
-    pub(crate) fn is_new(&self) -> bool {
-        self.bytes.is_ok() && self.held.bytes() == 0 && self.wait.is_none()
+    pub(crate) fn lacks_room(&self) -> bool {
+        self.wanted_bytes().is_some()
     }
 
     pub(crate) fn is_waiting(&self) -> bool {
-        self.wait.is_some()
+        self.waiter.is_some()
     }
 
-    pub(crate) fn lacks_memory(&self) -> bool {
+    pub(crate) fn is_rejected(&self) -> bool {
         self.bytes == Err(status::TOO_MANY_REQUESTS)
     }
 
@@ -80,7 +73,7 @@ impl RequestBody {
     pub(crate) fn push(&mut self, more: &[u8]) -> bool {
         if let Ok(bytes) = &mut self.bytes {
             let (size, size_max) = (bytes.len() + more.len(), body_size_bytes_max(&self.edge));
-            let unbooked = size.saturating_sub(self.held.bytes());
+            let unbooked = size.saturating_sub(self.held.bytes() + self.loan.bytes());
             if size as u64 > size_max {
                 self.fail(Status::message_too_large(size as u64, size_max));
             } else if unbooked as u64 <= EDGE_LIGHT_BYTES_MAX
@@ -97,60 +90,52 @@ impl RequestBody {
 
     /// Ready when more of the body may be received. The wait ends with a rejection at the time limit of a request.
     pub(crate) fn poll_room(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let (edge, Some(size)) = (&self.edge, self.wanted_bytes()) else {
-            return Poll::Ready(());
-        };
-        let is_next = size <= EDGE_LIGHT_BYTES_MAX
-            || match &mut self.wait {
-                Some(wait) => wait.place.is_first(&self.held, false, cx.waker()),
-                None => self.held.may_pass_line(),
-            };
-        let size = size + GATEWAY_CALL_BYTES as u64;
-        // The limit is soft, so that a very large body need not wait for an empty share.
-        if is_next
-            && self
-                .held
-                .has_fair_room(size.min(edge.budget.reserve_bytes(Share::Calls)))
-        {
-            self.held.set(size as usize);
-            self.unbooked.set(0);
-            self.wait = None;
-            return Poll::Ready(());
+        match self.wanted_bytes() {
+            Some(size) => self.poll_book(size, cx),
+            None => Poll::Ready(()),
         }
-        let now = edge.clock.now();
-        let wait = self.wait.get_or_insert_with(|| Wait {
-            place: Place::new(&self.held),
-            deadline: now + edge.config.request_timeout,
-            timer: None,
-        });
-        if wait.deadline <= now {
-            self.refuse();
-            return Poll::Ready(());
+    }
+
+    /// Waits until more of a body over HTTP/1.1 may be received. Its proxy may share one buffer among connections.
+    pub(crate) async fn await_room(&mut self) {
+        let clock = Rc::clone(&self.edge.clock);
+        while self.lacks_room() {
+            let delay = async { clock.sleep(EDGE_LOAN_DELAY).await };
+            or(poll_fn(|cx| self.poll_room(cx)), delay).await;
+            self.take_loan(false);
         }
-        edge.budget.note_contention(Share::Calls, now);
-        // Memory that other cores free wakes no task here.
-        let at = match wait.place.is_first(&self.held, false, cx.waker()) {
-            true => now + EDGE_MEMORY_RETRY,
-            false => wait.deadline,
-        };
-        wait.timer.take_if(|timer| at < timer.0 || timer.0 <= now);
-        let (_, timer) = wait
-            .timer
-            .get_or_insert_with(|| (at, edge.clock.sleep(at.since(now))));
-        if timer.as_mut().poll(cx).is_ready() {
-            wait.timer = None;
-            cx.waker().wake_by_ref();
+    }
+
+    /// Borrows memory if the body lacks room, and returns its size. Without a loan, `rejects` fails a large body.
+    pub(crate) fn take_loan(&mut self, rejects: bool) -> usize {
+        match self.wanted_bytes() {
+            Some(size) if self.loan.has_fair_room(size) => {
+                self.waiter = None;
+                self.loan.set(size as usize);
+                // Booked bytes are subtracted from the measured heap, so they must be part of it.
+                if let Ok(bytes) = &mut self.bytes {
+                    bytes.reserve_exact((size as usize).saturating_sub(bytes.len()));
+                }
+                self.unbooked.set(0);
+                return size as usize;
+            }
+            Some(size) if rejects && size > EDGE_LIGHT_BYTES_MAX => self.refuse(),
+            _ => {}
         }
-        Poll::Pending
+        0
     }
 
     /// Waits until the complete body has room.
     pub(crate) async fn finish(&mut self) {
-        self.size_bytes = self.bytes.as_ref().ok().map(|bytes| bytes.len() as u64);
-        poll_fn(|cx| self.poll_room(cx)).await;
-        if let Ok(bytes) = &self.bytes {
-            self.held.set(GATEWAY_CALL_BYTES + bytes.len());
-            self.unbooked.set(0);
+        let Ok(bytes) = &mut self.bytes else {
+            return;
+        };
+        bytes.shrink_to_fit();
+        let size = bytes.len();
+        self.loan.set(self.loan.bytes().min(size));
+        match self.held.bytes() {
+            0 => poll_fn(|cx| self.poll_book(size as u64, cx)).await,
+            _ => self.held.set(GATEWAY_CALL_BYTES + size),
         }
     }
 
@@ -161,21 +146,23 @@ impl RequestBody {
 
     /// Returns the size to book now, if any. A body of unknown size counts as the largest, unless it ends early.
     fn wanted_bytes(&self) -> Option<u64> {
-        let received = self
-            .bytes
-            .as_ref()
-            .ok()
-            .filter(|_| self.held.bytes() == 0)?
-            .len();
+        let received = self.bytes.as_ref().ok()?.len();
         let guess = || {
             (received as u64 > EDGE_LIGHT_BYTES_MAX)
                 .then(|| self.edge.budget.reserve_bytes(Share::Calls))
         };
-        Some(
-            self.size_bytes
-                .or_else(guess)?
-                .min(body_size_bytes_max(&self.edge)),
-        )
+        let size = self.size_bytes.or_else(guess)?;
+        (self.booked_bytes() == 0).then(|| size.min(body_size_bytes_max(&self.edge)))
+    }
+
+    fn poll_book(&mut self, size: u64, cx: &mut Context<'_>) -> Poll<()> {
+        let patience = self.edge.config.request_timeout;
+        match ready!(self.held.poll_book(&mut self.waiter, size, patience, cx)) {
+            true => self.held.add(GATEWAY_CALL_BYTES),
+            false => self.refuse(),
+        }
+        self.unbooked.set(0);
+        Poll::Ready(())
     }
 
     fn refuse(&mut self) {
@@ -185,8 +172,9 @@ impl RequestBody {
     }
 
     fn fail(&mut self, status: Status) {
-        (self.bytes, self.wait) = (Err(status), None);
+        (self.bytes, self.waiter) = (Err(status), None);
         self.held.set(0);
+        self.loan.set(0);
         self.unbooked.set(0);
     }
 }

@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::mem::take;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -14,13 +13,15 @@ use futures_lite::FutureExt;
 use kontiki_etcd::api::method::{Method, Shape};
 use kontiki_etcd::api::status::{self, Code, Status};
 
-use crate::budget::{Held, Share, Urgency};
+use crate::budget::fairness::Groups;
+use crate::budget::{Held, Share};
 use crate::calls::connections::Client;
 use crate::calls::edge::Edge;
 use crate::calls::table::{Calls, Sink};
+use crate::io::core_clock::Sleep;
 use crate::limits::{
-    EDGE_MEMORY_RETRY, EDGE_PIECE_PAUSE, EDGE_STALL_MS_MAX, EDGE_TICK_MS, GATEWAY_CALL_BYTES,
-    GATEWAY_PIECE_BYTES, GATEWAY_RESPONSE_FACTOR, GATEWAY_STEPS_PER_TURN,
+    EDGE_PIECE_PAUSE, EDGE_STALL_MS_MAX, EDGE_TICK_MS, GATEWAY_CALL_BYTES, GATEWAY_PIECE_BYTES,
+    GATEWAY_RESPONSE_FACTOR, GATEWAY_STEPS_PER_TURN,
 };
 use crate::wire::grpc::{self, Assembler, RequestFields};
 
@@ -58,7 +59,7 @@ pub(super) struct Exchange {
     /// Has one call, in slot 0.
     calls: Calls<Buffer>,
     /// Timer for the next look at a stream, which may have lost its leader, or at a read that waits for memory.
-    tick: Option<Pin<Box<dyn Future<Output = ()>>>>,
+    tick: Option<Sleep>,
     /// Messages of the request for the next step.
     unsent: Bytes,
     /// Set if the request ends after them, until that end is sent.
@@ -114,7 +115,10 @@ impl Exchange {
             assembler: Assembler::default(),
             messages: VecDeque::new(),
             _call: call,
-            held: edge.budget.hold(Share::Listings),
+            held: edge
+                .budget
+                .hold(Share::Listings)
+                .of(Groups::of(address, None)),
             held_after_write: edge.budget.hold(Share::Writes),
         })
     }
@@ -202,28 +206,27 @@ impl Exchange {
         let announced = self.assembler.next_size(&[]).unwrap_or(0) as usize;
         let size = GATEWAY_RESPONSE_FACTOR * self.messages.front().map_or(announced, Bytes::len);
         let (edge, bytes) = (&self.edge, size.saturating_sub(GATEWAY_CALL_BYTES));
-        if bytes > self.held.bytes() && !self.calls.has_written {
-            self.held.set(0);
+        let can_fit = bytes as u64 <= edge.budget.bytes_max(Share::Listings);
+        if bytes > self.held.bytes() && !self.calls.has_written && can_fit {
+            // A read holds its whole response in the share of reads, so it must not wait for more of that.
+            self.held = self.held.sibling(match self.has_waited_for_room() {
+                true => Share::Waiting,
+                false => Share::Listings,
+            });
             let received = edge.budget.hold(Share::Waiting);
             received.set(
                 self.assembler.held_bytes() + self.messages.iter().map(Bytes::len).sum::<usize>(),
             );
-            let deadline = edge.clock.now() + Duration::from_millis(EDGE_STALL_MS_MAX);
-            let bytes = bytes as u64;
-            let has_room = || {
-                self.held
-                    .has_fair_room(bytes.min(edge.budget.reserve_bytes(Share::Listings)))
-                    && edge.budget.admits(Share::Listings, bytes, Urgency::Normal)
-            };
-            while bytes <= edge.budget.bytes_max(Share::Listings)
-                && !has_room()
-                && edge.clock.now() < deadline
-                && !edge.is_stopping()
-            {
-                edge.budget
-                    .note_contention(Share::Listings, edge.clock.now());
-                edge.clock.sleep(EDGE_MEMORY_RETRY).await;
-            }
+            let patience = Duration::from_millis(EDGE_STALL_MS_MAX);
+            // The task of the client's connection is woken for a shutdown.
+            let stopped = poll_fn(|_| {
+                if edge.is_stopping() {
+                    Poll::Ready(false)
+                } else {
+                    Poll::Pending
+                }
+            });
+            self.held.book(bytes as u64, patience).or(stopped).await;
         }
         self.hold(size)
     }
@@ -266,12 +269,12 @@ impl Exchange {
         }
         let mut progressed = calls.take_answers(cx);
         calls.send_waiting(GATEWAY_PIECE_BYTES);
-        let sleep = || self.edge.clock.sleep(Duration::from_millis(EDGE_TICK_MS));
+        let tick = Duration::from_millis(EDGE_TICK_MS);
         if (self.method.shape() != Shape::Unary || calls.is_queued(0))
-            && self.tick.get_or_insert_with(sleep).poll(cx).is_ready()
+            && self.edge.clock.fires(&mut self.tick, tick, cx)
         {
-            (self.tick, progressed) = (None, true);
-            calls.end_late(now);
+            progressed = true;
+            calls.end_late(false, now);
         }
         if is_sending || calls.sink.bytes.len() > before || calls.sink.end.is_some() {
             return Poll::Ready(());

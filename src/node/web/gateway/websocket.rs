@@ -15,6 +15,8 @@ use kontiki_etcd::api::status;
 use super::exchange::Exchange;
 use super::socket::{End, Socket};
 use super::{find_method, next_text, requests};
+use crate::budget::Share;
+use crate::budget::fairness::Groups;
 use crate::calls::connections::Admission;
 use crate::calls::edge::Edge;
 use crate::limits::EDGE_HTTP1_IDLE_MS_MAX;
@@ -40,7 +42,9 @@ impl WebSocketCall {
         wire: &mut Wire<IO>,
         unread: Vec<u8>,
     ) {
-        let mut socket = Socket::new(edge, wire, unread);
+        let groups = Groups::of(self.address, None);
+        let held = edge.budget.hold(Share::Calls).of(groups);
+        let mut socket = Socket::new(edge, wire, unread, held);
         let served = async {
             if let Err(End::Error(status)) = self.relay(edge, &mut socket).await {
                 let shape = find_method(&self.path).map_or(Shape::Unary, Method::shape);
@@ -83,7 +87,7 @@ impl WebSocketCall {
                 edge.clock.sleep(idle).await;
                 Err(status::NO_MESSAGE.into())
             };
-            let text = or(poll_fn(|cx| socket.poll_receive(cx)), late).await?;
+            let (text, _held) = or(socket.receive(), late).await?;
             exchange.send(requests(edge, method, text).await?, true);
         }
         loop {
@@ -93,10 +97,10 @@ impl WebSocketCall {
                 if !is_reading {
                     pending::<()>().await;
                 }
-                poll_fn(|cx| socket.poll_receive(cx)).await.map(Some)
+                socket.receive().await.map(Some)
             };
             let advanced = async { Ok(exchange.advance().await.map(|()| None)?) };
-            if let Some(text) = or(received, advanced).await?
+            if let Some((text, _held)) = or(received, advanced).await?
                 && takes_many
             {
                 exchange.send(requests(edge, method, text).await?, false);

@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use futures_lite::future::{or, yield_now};
+use futures_lite::future::yield_now;
 use futures_lite::{Stream, StreamExt, stream};
 use kontiki_engine::base::limits::V2_PIECE_BYTES;
 use kontiki_engine::keyspace::v2::{
@@ -14,10 +14,10 @@ use kontiki_engine::shard::event::{ReadRequest, Refusal, Request, Response, Writ
 use kontiki_etcd::api::v2::{self, Code, Failure, KeysCall, KeysRequest, Listing};
 
 use super::Call;
-use crate::budget::semaphore::Permit;
+use crate::budget::fairness::Groups;
 use crate::budget::{Held, Share};
 use crate::calls::edge::Edge;
-use crate::limits::{EDGE_CALL_BYTES, V2_WAIT_PAUSE};
+use crate::limits::{EDGE_CALL_BYTES, EDGE_TICK_MS, V2_WAIT_PAUSE};
 use crate::web::gateway::{CONVERTING, Pieces, RequestBody, convert};
 use crate::web::http::Page;
 use crate::web::pages::{PageRequest, Reply};
@@ -114,7 +114,7 @@ impl Call {
                 (status, body)
             }
         };
-        whole(&self.edge, page, Share::Writes, None).ok_or_else(|| {
+        whole(&self.edge, page, self.edge.budget.hold(Share::Writes)).ok_or_else(|| {
             Code::Internal.because(
                 "kontiki: the write was evaluated, but its response exceeds the memory of clients: read the key",
             )
@@ -122,7 +122,9 @@ impl Call {
     }
 
     async fn get(&mut self, read: Read, is_head: bool) -> Result<Reply, Failure> {
-        let mut permit = None;
+        let groups = Groups::of(self.shard.source.address, None);
+        let held = self.edge.budget.hold(Share::Listings).of(groups);
+        let busy = || Failure::of_keys(Refusal::TooManyRequests);
         loop {
             let (mut page, reply) = self.read(&read).await?;
             let node = match &reply.outcome {
@@ -136,26 +138,27 @@ impl Call {
                 count(0, &reply);
                 return Ok(page.into());
             }
-            if size_bytes > V2_PIECE_BYTES && permit.is_none() {
+            if size_bytes > V2_PIECE_BYTES && held.bytes() == 0 {
                 // Without the node, so that a request in the line keeps no version of the tree alive.
                 drop((node, reply));
-                permit = Some(self.await_listing(size_bytes).await?);
+                let size = size_bytes.min(self.edge.budget.reserve_bytes(Share::Listings) / 2 + 1);
+                if !held.book(size, self.edge.config.request_timeout).await {
+                    return Err(busy());
+                }
                 continue;
             }
             count(0, &reply);
             let mut listing = Listing::new(node, read.is_recursive, self.edge.clock.wall());
             page.body = listing.next().unwrap_or_default();
-            let busy = || Failure::of_keys(Refusal::TooManyRequests);
             if listing.is_done() {
-                return whole(&self.edge, page, Share::Listings, permit).ok_or_else(busy);
+                return whole(&self.edge, page, held).ok_or_else(busy);
             }
             let sending = Sending {
                 rest: Some(listing),
-                held: self.edge.budget.hold(Share::Listings),
-                _permit: permit,
+                held,
             };
             let first = std::mem::take(&mut page.body);
-            sending.held.set(first.len());
+            sending.held.set(sending.held.bytes().max(first.len()));
             let rest = stream::unfold(sending, async |mut sending| {
                 Some((sending.next().await?, sending))
             });
@@ -166,19 +169,6 @@ impl Call {
                 false,
             ));
         }
-    }
-
-    async fn await_listing(&self, size_bytes: u64) -> Result<Permit, Failure> {
-        let room = &self.edge.turns.listings;
-        let late = async {
-            self.edge
-                .clock
-                .sleep(self.edge.config.request_timeout)
-                .await;
-            Err(Failure::of_keys(Refusal::TooManyRequests))
-        };
-        let units = (room.total() / 4).min(size_bytes as usize);
-        or(async { Ok(room.take(units).await) }, late).await
     }
 
     /// Sends the headers at once, and then one event or all of them.
@@ -250,9 +240,8 @@ fn listed_bytes(node: &Node, is_recursive: bool) -> u64 {
 /// Body of a listing, after its headers were sent.
 struct Sending {
     rest: Option<Listing>,
-    /// Memory of the last piece.
+    /// Memory of the listing, which keeps its version of the tree alive.
     held: Held,
-    _permit: Option<Permit>,
 }
 
 impl Sending {
@@ -260,7 +249,7 @@ impl Sending {
         // Other connections get their turns between the pieces.
         yield_now().await;
         let piece = self.rest.as_mut()?.next()?;
-        self.held.set(piece.len());
+        self.held.set(self.held.bytes().max(piece.len()));
         Some(piece.into())
     }
 }
@@ -314,11 +303,13 @@ impl Wait {
     /// Returns `None` while there is no memory or no thread for these events.
     async fn encode(&mut self, events: Vec<Event>) -> Option<String> {
         let size_bytes = events.iter().map(Event::size_bytes).sum::<u64>() as usize;
-        if !self
-            .call
-            .edge
-            .try_hold(&self.held, self.own_bytes + size_bytes)
-        {
+        if !self.held.try_set(self.own_bytes + size_bytes) {
+            // The events are read again, so that the line holds no memory.
+            drop(events);
+            self.held.set(self.own_bytes);
+            // A shutdown ends the wait within a tick.
+            let patience = std::time::Duration::from_millis(EDGE_TICK_MS);
+            self.held.book(size_bytes as u64, patience).await;
             return None;
         }
         let wall = self.call.edge.clock.wall();
@@ -347,19 +338,18 @@ fn count(kind: usize, reply: &store::Reply) {
 }
 
 /// Returns a page whose memory counts until its client has read it. `None` if there is no room.
-fn whole(edge: &Rc<Edge>, mut page: Page, share: Share, permit: Option<Permit>) -> Option<Reply> {
+fn whole(edge: &Rc<Edge>, mut page: Page, held: Held) -> Option<Reply> {
     let size_bytes = page.body.len();
     if size_bytes as u64 <= EDGE_CALL_BYTES {
         return Some(page.into());
     }
-    let held = edge.budget.hold(share);
     if !edge.try_hold(&held, size_bytes) {
         return None;
     }
     page.body.shrink_to_fit();
     let mut rest = Bytes::from(std::mem::take(&mut page.body));
     let pieces = std::iter::from_fn(move || {
-        let _held = (&held, &permit);
+        let _held = &held;
         // A slice would keep the whole body after its count has ended.
         let piece = rest.split_to(rest.len().min(V2_PIECE_BYTES as usize));
         (!piece.is_empty()).then(|| Bytes::copy_from_slice(&piece))

@@ -682,6 +682,32 @@ fn half_messages() {
     });
 }
 
+/// Goal: incomplete messages on open watch streams stay within the share of watches.
+#[test]
+fn half_watch_requests() {
+    run(async {
+        let config = EdgeConfig {
+            held_bytes_max: 4 << 20,
+            ..EdgeConfig::default()
+        };
+        let core = Core::start(config, accept);
+        let (mut client, _server) = core.client().await;
+        // An empty message, and a part of the next one.
+        let sent = Bytes::from([&[0, 0, 0, 0, 0, 0, 0, 16, 0, 0][..], &[1; 200_000]].concat());
+        let mut streams = Vec::new();
+        for _ in 0..30 {
+            let (response, mut stream) = client
+                .send_request(head("/etcdserverpb.Watch/Watch"), false)
+                .unwrap();
+            stream.send_data(sent.clone(), false).unwrap();
+            streams.push((response, stream));
+            settle().await;
+        }
+        let held = core.edge.held_bytes();
+        assert!((200_000..2 << 20).contains(&held), "{held}");
+    });
+}
+
 /// Goal: a stream that a client opens for later watches stays open, and ends with the server. It once was reset after a minute.
 #[test]
 fn unused_stream_stays_open() {

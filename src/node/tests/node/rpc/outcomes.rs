@@ -23,7 +23,6 @@ const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const DELETE_RANGE: &str = "/etcdserverpb.KV/DeleteRange";
 const TXN: &str = "/etcdserverpb.KV/Txn";
-const REJECTED: &str = "etcdserver: too many requests";
 const UNKNOWN: &str = "kontiki: outcome unknown";
 
 fn kvs(count: usize, value_bytes: usize) -> Vec<KeyValue> {
@@ -188,7 +187,7 @@ fn writes_beside_an_unread_list() {
 }
 
 /// Goal: a client that reads nothing holds bounded memory. Its writes in flight get their response or an unknown outcome,
-/// and later ones are rejected before the shard sees them. Writes that return no values go on.
+/// and later ones wait before the shard sees them. Writes that return no values go on.
 #[test]
 fn unread_responses_to_writes() {
     run(async {
@@ -211,7 +210,7 @@ fn unread_responses_to_writes() {
         }
         settle().await;
         assert!(core.edge.held_bytes() < 1_200_000);
-        assert_eq!(call(&client, PUT, &put(true)).await.message, REJECTED);
+        let later = send(&client, PUT, &put(true)).await;
         assert_eq!(applied.get(), 30);
         assert_eq!(call(&client, PUT, &put(false)).await.code, 0);
         let mut delivered = 0;
@@ -224,12 +223,14 @@ fn unread_responses_to_writes() {
             delivered += usize::from(reply.code == 0);
         }
         assert!((10..30).contains(&delivered), "{delivered}");
+        core.answer_oldest(Ok(previous(100_000)));
+        assert_eq!(finish(later).await.unwrap().code, 0);
         assert_eq!(core.edge.held_bytes(), 0);
     });
 }
 
 /// Goal: the values in an unread response to a write count. While they fill the budget, other connections still write
-/// single keys, but no ranges.
+/// single keys. A write that returns a range waits.
 #[test]
 fn writes_beside_an_unread_deletion() {
     run(async {
@@ -248,14 +249,16 @@ fn writes_beside_an_unread_deletion() {
             prev_kv: true,
         };
         let slow = slow_client(&core).await;
-        let _unread = send(&slow, DELETE_RANGE, &deletion).await;
+        let unread = send(&slow, DELETE_RANGE, &deletion).await;
         assert!(core.edge.held_bytes() > 1_500_000);
         let (other, _server) = core.client().await;
         assert_eq!(call(&other, PUT, &put(true)).await.code, 0);
-        assert_eq!(
-            call(&other, DELETE_RANGE, &deletion).await.message,
-            REJECTED
-        );
+        let held = core.edge.held_bytes();
+        let waiting = send(&other, DELETE_RANGE, &deletion).await;
+        assert!(core.edge.held_bytes() < held + 10_000);
+        for response in [unread, waiting] {
+            assert_eq!(with_time(&core, finish(response)).await.unwrap().code, 0);
+        }
     });
 }
 

@@ -7,7 +7,7 @@ use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_node::limits::{EDGE_CONGESTED_REQUESTS, EDGE_STALL_MS_MAX, EDGE_STREAMS_MAX};
 use kontiki_node::rpc::EdgeConfig;
 
-use super::support::{Core, call, head, run, settle, with_time};
+use super::support::{Core, call, frame, head, run, settle, with_time};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 
@@ -160,6 +160,39 @@ fn large_puts_wait() {
             assert_eq!(core.edge.held_bytes(), 0);
         });
     }
+}
+
+/// Goal: stalled uploads that fill the memory of a connection do not stop its other requests, long before their reset.
+#[test]
+fn requests_pass_stalled_uploads() {
+    run(async {
+        let core = congested(EdgeConfig {
+            held_bytes_max: 64 << 20,
+            ..EdgeConfig::default()
+        });
+        let (mut client, _server) = core.client().await;
+        let large = pb::PutRequest {
+            value: vec![7; 1_000_000].into(),
+            ..put("large")
+        };
+        let _stalled = [(); 10].map(|()| {
+            let (response, mut upload) = client.send_request(head(PUT), false).unwrap();
+            upload.send_data(frame(&large).slice(..100), false).unwrap();
+            (response, upload)
+        });
+        let later = tokio::task::spawn_local(async move { call(&client, PUT, &large).await });
+        while !later.is_finished() {
+            core.clock.advance(Duration::from_millis(50));
+            settle().await;
+        }
+        assert_eq!(
+            (
+                later.await.unwrap().code,
+                core.edge.counters().overloaded.get()
+            ),
+            (0, 0)
+        );
+    });
 }
 
 /// Goal: a JSON upload that waits behind another one of its connection has not stalled.

@@ -16,8 +16,8 @@ use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::pb::etcdserverpb::watch_request::RequestUnion;
 use kontiki_node::driver::demand::{Demand, Offer};
 use kontiki_node::limits::{
-    EDGE_PIECE_PAUSE, WATCH_BACKLOG_GRACE, WATCH_LEADER_LOOK, WATCH_ROUND_PAUSE,
-    WATCH_SLICE_EVENTS_MAX, WATCH_SLICE_WATCHES_MAX, WATCH_STALL_MAX, WATCH_STREAM_BYTES_MAX,
+    EDGE_PIECE_PAUSE, EDGE_STALL_MS_SHORT, WATCH_BACKLOG_GRACE, WATCH_LEADER_LOOK,
+    WATCH_ROUND_PAUSE, WATCH_SLICE_EVENTS_MAX, WATCH_SLICE_WATCHES_MAX, WATCH_STREAM_BYTES_MAX,
     WATCH_WRITE_DELAY_MAX, WATCHES_READING_MAX,
 };
 use kontiki_node::rpc::{EdgeConfig, serve_watches};
@@ -526,12 +526,15 @@ fn stalled_clients_held_an_event_each() {
             settle().await;
             let held = rig.core.edge.held_bytes();
             assert!(held <= SHARE_BYTES, "{held} bytes held");
-            assert!(waited < 5 * WATCH_STALL_MAX);
+            assert!(waited < 5 * Duration::from_millis(EDGE_STALL_MS_SHORT));
             rig.core.clock.advance(WATCH_LEADER_LOOK);
             waited += WATCH_LEADER_LOOK;
         }
         read.await.expect("the event");
-        assert!(waited > WATCH_STALL_MAX, "{waited:?}");
+        assert!(
+            waited > Duration::from_millis(EDGE_STALL_MS_SHORT),
+            "{waited:?}"
+        );
         let body = &mut stalled[0].body;
         while body.data().await.is_some() {}
         let trailers = body.trailers().await.unwrap().expect("an end");
