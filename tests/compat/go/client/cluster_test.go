@@ -100,6 +100,7 @@ func (c *cluster) memberIsReplaced(t *testing.T) {
 	answer(client.Put(c.ctx, "k", "by two")).or(t)
 	left := answer(client.MemberRemove(c.ctx, id)).or(t)
 	check(t, "left", len(left.Members), 2)
+	c.members[leader].AwaitReconfigurable()
 	// With two members, both must have been connected for some seconds.
 	var added *clientv3.MemberAddResponse
 	eventually(t, c.ctx, "the member is added", func() bool {

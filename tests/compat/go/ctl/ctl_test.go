@@ -313,6 +313,9 @@ func run(t *testing.T, program string, m *server, one command) printed {
 	if one.background {
 		return start(t, program, m, one)
 	}
+	if slices.Contains(one.arguments, "member") {
+		m.AwaitReconfigurable()
+	}
 	ctx, cancel := context.WithTimeout(context.Background(), commandTimeout)
 	defer cancel()
 	arguments := slices.Concat(m.words, []string{"--endpoints", m.Address})

@@ -39,6 +39,8 @@ const (
 	OwnURL = "{url}"
 	// FixedPeerURL decides the member id and the cluster id, together with the cluster token.
 	FixedPeerURL = "http://localhost:2380"
+	// olderName is the name of the kind that Older returns.
+	olderName = "older etcd"
 )
 
 // Kind is one of the servers that tests compare.
@@ -58,7 +60,7 @@ func Newest(t testing.TB) Kind {
 // Older is an etcd of an earlier minor version: ETCD_OLDER_BIN, or Debian's.
 func Older(t testing.TB) Kind {
 	t.Helper()
-	return Kind{Name: "older etcd", Binary: program(t, "ETCD_OLDER_BIN", "usr/bin/etcd")}
+	return Kind{Name: olderName, Binary: program(t, "ETCD_OLDER_BIN", "usr/bin/etcd")}
 }
 
 // Subject is the server under test: KONTIKI_BIN, or the debug build of this checkout.
@@ -261,6 +263,20 @@ func Await(t testing.TB, check func() error) {
 			t.Fatal(err)
 		}
 	}
+}
+
+// AwaitReconfigurable waits until the older etcd accepts another membership change. Other kinds get no request.
+//
+// etcd 3.5 responds to a change, even a rejected one, before Raft counts its entry as applied. Until then Raft silently
+// drops the next change. A linearizable read ends only in a later round of Raft's loop.
+func (m *Member) AwaitReconfigurable() {
+	if m.Kind.Name != olderName {
+		return
+	}
+	client := http.Client{Timeout: readyTimeout}
+	// The status does not matter: etcd checks permissions after that round.
+	response := Must(client.Post(m.URL()+"/v3/kv/range", "application/json", strings.NewReader(`{"key":"AA=="}`)))
+	_ = response.Body.Close()
 }
 
 // SeparateTerms moves the leadership of the root shard until its term is well above those of the prefix shards.

@@ -16,6 +16,7 @@ import (
 // pair is an etcd and a kontiki with equal trees and equal indexes.
 type pair struct {
 	t          *testing.T
+	etcdMember *member.Member
 	etcd, ours string
 	index      uint64
 }
@@ -23,7 +24,7 @@ type pair struct {
 func startPair(t *testing.T) *pair {
 	t.Parallel()
 	members := member.Group(t, member.Options{Flags: []string{"--enable-v2", "--unsafe-no-fsync"}}, member.Older(t), member.Subject(t))
-	p := &pair{t: t, etcd: members[0].URL(), ours: members[1].URL()}
+	p := &pair{t: t, etcdMember: members[0], etcd: members[0].URL(), ours: members[1].URL()}
 	// etcd has its members and its version in the same store. A write after its start comes after those.
 	expect(t, 201, p.etcd, "PUT /_first")
 	p.index = expect(t, 201, p.etcd, "PUT /_start").index()
@@ -80,6 +81,9 @@ func describe(r response) string {
 func (p *pair) same(line string) response {
 	p.t.Helper()
 	line = strings.ReplaceAll(line, "@", fmt.Sprint(p.index))
+	if strings.Contains(line, "/v2/members") {
+		p.etcdMember.AwaitReconfigurable()
+	}
 	want := member.Must(try(client, p.etcd, line))
 	// etcd 3.5 cannot update a directory.
 	if want.ErrorCode == 300 && strings.Contains(want.body, "Not a file") {

@@ -231,13 +231,18 @@ func TestMembersAndStatistics(t *testing.T) {
 			return found
 		}
 		body := func() string { return `{"peerURLs":["http://` + member.FreeAddress(t) + `"]}` }
+		change := func(status int, format string, arguments ...any) response {
+			t.Helper()
+			members[0].AwaitReconfigurable()
+			return expect(t, status, url, format, arguments...)
+		}
 		first := body()
-		id := object(expect(t, 201, url, "POST /v2/members %s", first))["id"]
-		expect(t, 409, url, "POST /v2/members %s", first)
-		expect(t, 400, url, `POST /v2/members {"peerURLs":["nonsense"]}`)
-		expect(t, 204, url, "PUT /v2/members/%s %s", id, body())
-		expect(t, 204, url, "DELETE /v2/members/%s", id)
-		expect(t, 410, url, "DELETE /v2/members/%s", id)
+		id := object(change(201, "POST /v2/members %s", first))["id"]
+		change(409, "POST /v2/members %s", first)
+		change(400, `POST /v2/members {"peerURLs":["nonsense"]}`)
+		change(204, "PUT /v2/members/%s %s", id, body())
+		change(204, "DELETE /v2/members/%s", id)
+		change(410, "DELETE /v2/members/%s", id)
 		expect(t, 412, url, "PUT /a?prevExist=false&x=%d", expect(t, 201, url, "PUT /a").index())
 		expect(t, 404, url, "DELETE /b")
 		if store := object(expect(t, 200, url, "GET /v2/stats/store")); len(store) != 16 || store["deleteFail"] == 0.0 || store["setsSuccess"] == 0.0 {

@@ -155,6 +155,9 @@ func (m *server) ask(s step) (outcome, error) {
 	if s.user != "" {
 		s = s.with("token", m.tokens[s.user])
 	}
+	if strings.HasPrefix(s.method, "/etcdserverpb.Cluster/") {
+		m.AwaitReconfigurable()
+	}
 	s.request = m.withAdded(s.request)
 	response, err := askGRPC(m.connection, s)
 	if id := response["response.member.ID"]; id != "" {
