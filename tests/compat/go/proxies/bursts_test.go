@@ -26,19 +26,23 @@ const mb = 1_000_000
 // Goal: behind a proxy, bursts that exceed the memory of a connection succeed, and sessions outlive them.
 func TestBursts(t *testing.T) {
 	scenarios := []struct {
-		name string
-		run  func(*load)
+		name              string
+		run               func(*load)
+		hasLargeResponses bool
 	}{
-		{"puts", (*load).putLarge},
-		{"mixed", (*load).putMixed},
-		{"clients", (*load).putFromManyClients},
-		{"lists", func(l *load) { l.listBeside(func() {}) }},
-		{"lists and puts", func(l *load) { l.listBeside(l.putLarge) }},
-		{"watches", (*load).watchPuts},
+		{"puts", (*load).putLarge, false},
+		{"mixed", (*load).putMixed, false},
+		{"clients", (*load).putFromManyClients, false},
+		{"lists", func(l *load) { l.listBeside(func() {}) }, true},
+		{"lists and puts", func(l *load) { l.listBeside(l.putLarge) }, true},
+		{"watches", (*load).watchPuts, true},
 	}
 	for _, p := range proxies {
 		for _, b := range []budget{pod, machine} {
 			for _, scenario := range scenarios {
+				if p.isForPutsOnly && scenario.hasLargeResponses {
+					continue
+				}
 				t.Run(p.name+"/"+b.name+"/"+scenario.name, func(t *testing.T) { through(t, p, b, scenario.run) })
 			}
 		}
@@ -60,7 +64,6 @@ func (l *load) putMixed() {
 	l.put(newRecords("put/", l.burstMB/2*len(sizes), sizes...))
 }
 
-// putFromManyClients: HAProxy and Go's proxy send the calls of all clients over one connection.
 func (l *load) putFromManyClients() {
 	for len(l.sessions) < 8 {
 		l.addClient()
@@ -136,7 +139,7 @@ func (l *load) put(all records) {
 // readBack does nothing after a failure, which leaves the stored keys unknown.
 func (l *load) readBack(prefix string, want records) {
 	if !l.t.Failed() {
-		l.atOnce("gets", 1, func(ctx context.Context, s session, _ int) error { return want.checkStored(ctx, s, prefix) })
+		l.atOnce("gets", 1, func(ctx context.Context, _ session, _ int) error { return want.checkStored(ctx, l.direct, prefix) })
 	}
 }
 

@@ -50,6 +50,8 @@ type load struct {
 	member   *member.Member
 	front    string
 	sessions []session
+	// direct bypasses the proxy.
+	direct *clientv3.Client
 }
 
 // session is a client with a lease that it keeps alive.
@@ -69,6 +71,7 @@ func through(t *testing.T, p proxy, b budget, scenario func(*load)) {
 		l.member = member.Start(t, member.Subject(t), member.Options{Flags: b.flags})
 	}
 	p.start(t, route{front: l.front, back: l.member.Address})
+	l.direct = l.connect(l.member.Address)
 	l.addClient()
 	scenario(l)
 	l.atOnce("sessions", len(l.sessions), func(ctx context.Context, s session, _ int) error {

@@ -32,14 +32,25 @@ type proxy struct {
 	name string
 	// start returns once the proxy listens. The proxy ends with the test.
 	start func(*testing.T, route)
+	// isForPutsOnly marks a proxy that truncates large responses or hangs on them, in front of etcd too.
+	isForPutsOnly bool
 }
 
-var proxies = []proxy{{"haproxy", startHAProxy}, {"nginx", startNginx}, {"go", startReverseProxy}}
+var proxies = []proxy{
+	{name: "haproxy", start: startHAProxy},
+	{name: "haproxy-shared", start: startSharedHAProxy, isForPutsOnly: true},
+	{name: "nginx", start: startNginx},
+	{name: "go", start: startReverseProxy},
+}
 
 func startHAProxy(t *testing.T, r route) {
-	// With these settings, all clients share a connection to the member.
-	text := r.configuration(t, "haproxy") + "http-reuse always\nglobal\nnbthread 1\n"
-	r.run(t, text, "haproxy", "-db", "-f")
+	r.run(t, r.configuration(t, "haproxy"), "haproxy", "-db", "-f")
+}
+
+// startSharedHAProxy sends the calls of all clients over one connection, as Go's proxy does.
+func startSharedHAProxy(t *testing.T, r route) {
+	text := strings.Replace(r.configuration(t, "haproxy"), " max-reuse 0", "", 1)
+	r.run(t, text+"http-reuse always\nglobal\nnbthread 1\n", "haproxy", "-db", "-f")
 }
 
 func startNginx(t *testing.T, r route) {
