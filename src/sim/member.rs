@@ -450,7 +450,7 @@ impl Member {
                 .setup
                 .limit
                 .filter(|limit| limit.is_budget == is_budget);
-            limit.map(|limit| limit.bytes)
+            limit.map(|limit| limit.bytes_of(self.number))
         };
         let (quota_bytes, budget_bytes) = (limit(false), limit(true));
         let mut checkpoints = conditions.checkpoints;

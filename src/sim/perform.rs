@@ -119,7 +119,15 @@ impl Cluster {
                     self.line(number, What::Says("disk full"));
                     continue;
                 }
-                Notice::MemoryFull { .. } | Notice::CursorsEnded => {
+                Notice::NearLimit { .. } => continue,
+                Notice::LargerLeader(_) => {
+                    self.line(number, What::Says("hands over to a larger budget"));
+                    continue;
+                }
+                Notice::MemoryFull { .. }
+                | Notice::FollowersFull { .. }
+                | Notice::AboveBudget { .. }
+                | Notice::CursorsEnded => {
                     self.line(number, What::Says("memory full"));
                     continue;
                 }

@@ -192,6 +192,7 @@ fn kind_of_message(message: &PeerMessage) -> (&'static str, u64) {
         return match message {
             PeerMessage::Introduce(_) => ("introduction", 0),
             PeerMessage::Priority(priority) => ("priority", (*priority).into()),
+            PeerMessage::Memory(report) => ("memory", report.capacity_bytes),
             PeerMessage::Late => ("late", 0),
             PeerMessage::ForwardsOverdue(range) => ("forwards overdue", range.term.0),
             PeerMessage::ForwardsClosed { range, .. } => ("forwards closed", range.term.0),

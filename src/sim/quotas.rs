@@ -1,8 +1,11 @@
 //! Small quotas and memory budgets, and the operator's response to alarms: delete, compact, disarm.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use kontiki_engine::base::limits::RECLAIM_HEADROOM_DIVISOR;
 use kontiki_engine::keyspace::request::{DeleteRangeRequest, PutRequest};
+use kontiki_engine::raft::majority_value;
 use kontiki_engine::shard::event::{AlarmKind, AlarmRequest, Request, WriteRequest};
 
 use super::checker::history::value_of;
@@ -15,6 +18,10 @@ use super::member::Process;
 
 /// Room for short values and leases.
 const SHORT_VALUES_BYTES: u64 = 10_000;
+/// Ratio of the large budgets to the small ones.
+const LARGE_BUDGET_FACTOR: u64 = 3;
+/// Time after which a leader in a calm cluster has the reports of its followers.
+const REPORTS_TIME: Duration = Duration::from_secs(3);
 
 /// Limit on the memory of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,20 +29,32 @@ pub struct Limit {
     pub bytes: u64,
     /// Whether it is `--memory-budget-bytes`, not `--quota-backend-bytes`.
     pub is_budget: bool,
+    /// A bit for each member with a large budget. The pattern repeats after eight members.
+    pub large_members: u8,
 }
 
 impl Limit {
     /// Draws a limit that the clients reach now and then.
     pub(super) fn draw(conditions: &Conditions, dice: &mut Dice) -> Limit {
+        let bytes = SHORT_VALUES_BYTES + dice.between(1, 3) * conditions.value_long_max as u64;
+        let is_budget = dice.below(2) == 0;
         Limit {
-            bytes: SHORT_VALUES_BYTES + dice.between(1, 3) * conditions.value_long_max as u64,
-            is_budget: dice.below(2) == 0,
+            bytes,
+            is_budget,
+            large_members: if is_budget { dice.below(256) as u8 } else { 0 },
+        }
+    }
+
+    pub(super) fn bytes_of(self, number: usize) -> u64 {
+        match (self.large_members >> (number % 8)) & 1 {
+            0 => self.bytes,
+            _ => LARGE_BUDGET_FACTOR * self.bytes,
         }
     }
 }
 
 impl Process {
-    /// Returns the measured memory: the keys, and a rest that varies up to three eighths of the budget.
+    /// Returns the measured memory: the keys, and a rest that varies up to three eighths of a small budget.
     pub(super) fn memory_used_bytes(&self, now: Moment) -> u64 {
         let eighths = now.since(Moment(0)).as_secs() / 2 % 4;
         self.setup.limit.map_or(0, |limit| {
@@ -45,21 +64,33 @@ impl Process {
 }
 
 impl Cluster {
-    /// Checks that the values above the compaction floor fit into the limit, while all members have it.
+    /// Checks that the values fit into the largest limit, while all members have theirs. Under faults, a leader may lack
+    /// the reports of smaller followers.
     pub(super) fn check_limit(&self) -> Verdict {
-        let leader = self.first_leader().and_then(|leader| self.shard(leader));
-        let (Some(limit), Some(leader)) = (self.conditions.setup.limit, leader) else {
+        let limits = (0..self.members.len())
+            .filter_map(|number| Some(self.conditions.setup.limit?.bytes_of(number)));
+        limits
+            .max()
+            .map_or(Ok(()), |bytes| self.check_values(i64::MAX, bytes))
+    }
+
+    /// Checks that the values from the compaction floor up to `revision` fit into a limit.
+    fn check_values(&self, revision: i64, limit_bytes: u64) -> Verdict {
+        let Some(leader) = self.first_leader().and_then(|leader| self.shard(leader)) else {
             return Ok(());
         };
         let keyspace = leader.keyspace();
-        let kept = keyspace.compacted_revision().max(1) + 1..=keyspace.committed_revision();
+        let kept =
+            keyspace.compacted_revision().max(1) + 1..=keyspace.committed_revision().min(revision);
         let changes = kept.filter_map(|revision| self.history.model().changes(revision));
         let values = changes.flatten().filter_map(|change| change.value.as_ref());
         let bytes: u64 = values.map(|value| value.len() as u64).sum();
-        if bytes > limit.bytes + limit.bytes / RECLAIM_HEADROOM_DIVISOR {
+        if bytes > limit_bytes + limit_bytes / RECLAIM_HEADROOM_DIVISOR {
             return Err(broken(
                 Promise::WithinLimit,
-                format_args!("the history has {bytes} bytes of values under {limit:?}"),
+                format_args!(
+                    "the history has {bytes} bytes of values under a limit of {limit_bytes}"
+                ),
             ));
         }
         Ok(())
@@ -76,6 +107,23 @@ impl Cluster {
             .expect("a leader runs");
         let mut alarms = process.shard.cluster().alarms();
         alarms.retain(|alarm| alarm.kind == AlarmKind::NoSpace || process.began_with_corrupt_alarm);
+        // The alarm for a budget is not in the log, and ends by itself.
+        let has_budget = |number| {
+            self.setup_of(number)
+                .limit
+                .is_some_and(|limit| limit.is_budget)
+        };
+        if alarms.is_empty()
+            && self.present().into_iter().any(has_budget)
+            && process
+                .shard
+                .status()
+                .alarms
+                .iter()
+                .any(|alarm| alarm.kind == AlarmKind::NoSpace)
+        {
+            return self.free_space(leader);
+        }
         for alarm in alarms {
             let serving = self.serving();
             let at = serving[self.dice.place(serving.len())];
@@ -103,15 +151,40 @@ impl Cluster {
         self.ask(at, delete.into(), "delete all", false)
     }
 
-    /// Step of a runbook: puts long values until the cluster rejects one.
+    /// Step of a runbook: puts long values until the cluster rejects one. An accepted value must fit at a majority, and a
+    /// smaller member must not stop that majority.
     pub(super) fn fill(&mut self) -> Result<bool, Violation> {
         self.check_limit()?;
+        let (Some(limit), Some(leader)) = (self.conditions.setup.limit, self.informed_leader())
+        else {
+            self.progress.filler = None;
+            return Ok(false);
+        };
+        let majority_bytes =
+            majority_value((0..self.options.members).map(|number| limit.bytes_of(number)));
+        let keyspace = self.shard(leader).expect("a leader runs").keyspace();
+        let is_full = majority_bytes == limit.bytes || keyspace.size_bytes() > majority_bytes / 2;
         match self.is_filler_stored() {
-            Some(false) if self.statistics.no_space > 0 => return Ok(true),
-            Some(_) => self.put_filler()?,
+            Some(false) if self.statistics.no_space > 0 && is_full => return Ok(true),
+            Some(_) => {
+                if let Some(revision) = self.filler_revision() {
+                    self.check_values(revision, majority_bytes)?;
+                }
+                self.put_filler()?;
+            }
             None => {}
         }
         Ok(false)
+    }
+
+    /// Returns the leader, once it has led for [`REPORTS_TIME`].
+    fn informed_leader(&mut self) -> Option<usize> {
+        let leader = self.first_leader()?;
+        let term = self.shard(leader)?.raft().term();
+        if self.progress.filled_term.0 != term {
+            self.progress.filled_term = (term, self.now);
+        }
+        (self.now.since(self.progress.filled_term.1) >= REPORTS_TIME).then_some(leader)
     }
 
     /// Step of a runbook: frees space until the cluster accepts a long value again.
@@ -141,9 +214,13 @@ impl Cluster {
         let Some(operation) = self.progress.filler else {
             return Some(true);
         };
+        (!self.asked.contains_key(&operation)).then(|| self.filler_revision().is_some())
+    }
+
+    fn filler_revision(&self) -> Option<i64> {
         let model = self.history.model();
-        let stored = model.key_at(&filler_key(operation), model.revision());
-        (!self.asked.contains_key(&operation)).then_some(stored.is_some())
+        let stored = model.key_at(&filler_key(self.progress.filler?), model.revision());
+        stored.map(|kv| kv.mod_revision)
     }
 }
 
@@ -154,9 +231,45 @@ fn filler_key(operation: u32) -> Bytes {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
+
+    /// Fills three members, whose large budgets are `actual`. The checks take them for `expected`.
+    fn fill(actual: u8, expected: u8) -> Result<(), Promise> {
+        let mut cluster = Cluster::scripted(3);
+        let bytes = 3 * cluster.conditions.value_long_max as u64;
+        let limit = |large_members| {
+            Some(Limit {
+                bytes,
+                is_budget: true,
+                large_members,
+            })
+        };
+        cluster.conditions.setup.limit = limit(expected);
+        for member in &mut cluster.members {
+            member.setup.limit = limit(actual);
+        }
+        for _ in 0..300 {
+            cluster.run_for(Duration::from_millis(100));
+            if cluster.fill().map_err(|violation| violation.promise)? {
+                return Ok(());
+            }
+        }
+        Err(Promise::Liveness)
+    }
+
+    /// Goal: with any mix of budgets, a cluster holds what a majority has room for. The checks notice more and less.
+    #[test]
+    fn unequal_budgets() {
+        for large_members in 0..8 {
+            assert_eq!(
+                fill(large_members, large_members),
+                Ok(()),
+                "{large_members:03b}"
+            );
+        }
+        assert_eq!(fill(0b111, 0b001), Err(Promise::WithinLimit));
+        assert_eq!(fill(0b001, 0b011), Err(Promise::Liveness));
+    }
 
     /// Goal: the check notices members that ignore their limit.
     #[test]

@@ -160,6 +160,7 @@ impl Cluster {
                 result: Err(Refusal::RespondLocally),
                 ..
             } => Feature::LocalResponses,
+            PeerMessage::Memory(_) => Feature::MemoryReports,
             PeerMessage::Late => Feature::LateFollowers,
             PeerMessage::Priority(_) => Feature::Priorities,
             _ => return Ok(()),

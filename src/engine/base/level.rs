@@ -75,6 +75,8 @@ pub enum Feature {
     ReadPromises,
     /// A leader's response that only names the revision at which the follower builds it.
     LocalResponses,
+    /// A follower's report of its memory budget.
+    MemoryReports,
 }
 
 impl Feature {
@@ -104,7 +106,7 @@ impl Feature {
             Feature::PeerPings | Feature::OverdueForwards | Feature::ReadPromises => {
                 FeatureLevel(11)
             }
-            Feature::LocalResponses => FeatureLevel(12),
+            Feature::LocalResponses | Feature::MemoryReports => FeatureLevel(12),
         }
     }
 }

@@ -38,6 +38,8 @@ pub const WRITE_KEYS_DEFAULT: usize = 100_000;
 pub const WRITE_RESPONSE_BYTES_MAX: u64 = 64 * MIB;
 /// etcd's default for `--quota-backend-bytes`.
 pub const QUOTA_BYTES_DEFAULT: i64 = 2_147_483_648;
+/// Share of the quota or of the memory budget above which the log and `explain` warn.
+pub const SPACE_WARNING_PERCENT: u64 = 80;
 
 /// Time limit of a request, beside two election timeouts, as in etcd.
 pub const REQUEST_TIME: Duration = Duration::from_secs(5);

@@ -242,6 +242,33 @@ pub enum Notice {
          deletions and compactions still work. Delete keys and compact, or raise --memory-budget-bytes"
     )]
     MemoryFull { used_bytes: u64, budget_bytes: u64 },
+    /// The same, for the budgets of followers.
+    #[error(
+        "too few reachable followers have memory for more than {capacity_bytes} bytes of data: this leader rejects puts \
+         with NOSPACE. Delete keys and compact, start missing members, or raise --memory-budget-bytes of the followers"
+    )]
+    FollowersFull { capacity_bytes: u64 },
+    /// Entries have taken a follower beyond its budget.
+    #[error(
+        "this follower exceeds its memory budget ({used_bytes} of {budget_bytes} bytes). It must apply all writes of its \
+         leader, so it may run out of memory. Delete keys and compact, or add memory and raise --memory-budget-bytes"
+    )]
+    AboveBudget { used_bytes: u64, budget_bytes: u64 },
+    /// Most of the quota or of the budget is used.
+    #[error(
+        "running out of space: this member uses {used_bytes} of the {limit_bytes} bytes of {flag}. Delete keys and \
+         compact, or raise the flag"
+    )]
+    NearLimit {
+        flag: &'static str,
+        used_bytes: u64,
+        limit_bytes: u64,
+    },
+    /// This leader hands over for its budget.
+    #[error(
+        "transferring leadership to member {0}, because this member has reached its --memory-budget-bytes"
+    )]
+    LargerLeader(MemberId),
     /// Cursors below the floor were ended.
     #[error(
         "ended large reads at a compacted revision, and any watch that lags there, because the quota or the memory budget \
@@ -378,6 +405,16 @@ impl KnownMembers {
     }
 }
 
+/// Memory of a follower, as it tells its leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemoryReport {
+    pub budget_bytes: u64,
+    /// Size of this shard's keyspace at which the budget is exhausted.
+    pub capacity_bytes: u64,
+    /// False while the follower stops, or its disk is full.
+    pub may_lead: bool,
+}
+
 /// A part of the log's files that is wanted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogRead {
@@ -485,6 +522,8 @@ pub enum PeerMessage {
     Late,
     /// The sender's `--leader-priority`, which its log lacks. The receiver leads.
     Priority(u32),
+    /// The sender's memory. The receiver leads.
+    Memory(MemoryReport),
     /// The sender leads and has this checkpoint for the receiver, which needs what the log has not any more.
     /// Answered by [`PeerMessage::CheckpointPosition`]; without an answer it comes again.
     CheckpointOffer {

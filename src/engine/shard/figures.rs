@@ -52,9 +52,24 @@ pub struct Figures {
     pub retransmission_ms: u64,
     pub memory_used_bytes: u64,
     pub memory_budget_bytes: u64,
+    /// Whether this leader rejects writes for the budgets of its followers.
+    pub are_followers_full: bool,
     /// All members. A leader knows the number of entries that each follower lacks.
     pub members: Vec<(MemberId, Option<u64>)>,
     pub removed: Vec<MemberId>,
+}
+
+impl Figures {
+    /// Returns the size that the keyspace can reach here: the quota, or less if the memory budget ends before it.
+    #[must_use]
+    pub fn size_bytes_max(&self) -> u64 {
+        let room_bytes = self
+            .memory_budget_bytes
+            .saturating_sub(self.memory_used_bytes);
+        let size_bytes = self.status.db_size_bytes.unsigned_abs();
+        let quota_bytes = self.status.db_size_quota_bytes.unsigned_abs();
+        quota_bytes.min(size_bytes.saturating_add(room_bytes))
+    }
 }
 
 impl Shard {
@@ -86,10 +101,8 @@ impl Shard {
             delays: self.delays.figures(&self.raft),
             timeouts: self.timeout_status(),
             retransmission_ms: self.settings.retransmission_ms,
-            memory_used_bytes: self
-                .storage
-                .memory
-                .used_bytes(keyspace, self.settings.memory_budget_bytes),
+            memory_used_bytes: self.memory_used_bytes(),
+            are_followers_full: self.storage.memory.has_exhausted_followers(),
             memory_budget_bytes: self.settings.memory_budget_bytes,
             members: cluster
                 .members_at_head()

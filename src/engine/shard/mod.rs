@@ -367,6 +367,7 @@ impl Shard {
                 self.tick_pace(now);
                 self.watch_sync(now);
                 self.watch_disk_space(now);
+                self.tick_budgets(now);
                 self.tick_membership();
                 self.take_early_writes();
                 self.adapt_timeouts(now);

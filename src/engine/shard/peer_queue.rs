@@ -62,7 +62,9 @@ pub fn path_of(message: &PeerMessage, prompt: &PeerQueue, ordered: &PeerQueue) -
             }
             _ => (Path::Prompt, Class::Consensus),
         },
-        PeerMessage::Late | PeerMessage::Priority(_) => (Path::Prompt, Class::Consensus),
+        PeerMessage::Late | PeerMessage::Priority(_) | PeerMessage::Memory(_) => {
+            (Path::Prompt, Class::Consensus)
+        }
         PeerMessage::CheckpointOffer { .. } | PeerMessage::CheckpointPosition { .. } => {
             (Path::Ordered, Class::Consensus)
         }
@@ -206,6 +208,7 @@ pub fn weight(message: &PeerMessage) -> usize {
             PeerMessage::Forwarded { result, .. } => of_client(answer_bytes(result)),
             PeerMessage::Introduce(_)
             | PeerMessage::Late
+            | PeerMessage::Memory(_)
             | PeerMessage::Priority(_)
             | PeerMessage::ForwardsOverdue(_)
             | PeerMessage::ForwardsClosed { .. }

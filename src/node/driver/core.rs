@@ -699,6 +699,10 @@ impl Turns {
                 | Notice::FollowerLostEntries { .. }
                 | Notice::DiskFull
                 | Notice::MemoryFull { .. }
+                | Notice::FollowersFull { .. }
+                | Notice::AboveBudget { .. }
+                | Notice::NearLimit { .. }
+                | Notice::LargerLeader(_)
                 | Notice::CursorsEnded
                 | Notice::BlockRefused { .. }
                 | Notice::Refused { .. } => tracing::warn!("{notice}"),

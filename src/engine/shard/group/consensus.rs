@@ -97,6 +97,7 @@ impl Shard {
                         if leader != Some(self.raft.id()) {
                             self.leases.leader_changed(leader.map(|_| self.raft.term()));
                         }
+                        self.reset_budgets(self.requests.pending.now);
                         self.leader_changed();
                     }
                     Output::PeerRejected {

@@ -30,6 +30,13 @@ impl Shard {
         self.state.cluster.feature_level_at_head() >= feature.level()
     }
 
+    /// Returns whether a connected member's build lacks a feature that this build has.
+    pub(super) fn has_older_build(&self, member: MemberId, feature: Feature) -> bool {
+        let announced = self.group.announced.0.get(&member);
+        self.settings.level >= feature.level()
+            && announced.is_some_and(|level| *level < feature.level())
+    }
+
     /// Returns whether this member has yet to learn the level of a new cluster, and knows of no older build.
     pub(crate) fn awaits_first_level(&self) -> bool {
         let mut levels = self

@@ -1,6 +1,7 @@
 //! The shard's group: consensus, the entries its members exchange, and checkpoints for followers that lag.
 
 pub(crate) mod admission;
+mod budgets;
 pub(crate) mod consensus;
 pub(crate) mod delays;
 pub(crate) mod fence;
@@ -18,6 +19,7 @@ pub(crate) mod transfer;
 
 use std::collections::BTreeSet;
 
+use self::budgets::Budgets;
 use self::fence::Fence;
 use self::held::Held;
 use self::leaderless::Leaderless;
@@ -55,6 +57,7 @@ pub(crate) struct Group {
     pub(crate) messages: Vec<(MemberId, PeerMessage)>,
     pub(crate) leaderless: Leaderless,
     pub(crate) pace: Pace,
+    pub(crate) budgets: Budgets,
     pub(crate) traffic: Traffic,
     held: Held,
     /// Number of changes of the members when `held` was last reset.
@@ -94,6 +97,7 @@ impl Group {
             fence: None,
             leaderless: Leaderless::default(),
             pace: Pace::default(),
+            budgets: Budgets::default(),
             traffic: Traffic::default(),
             held: Held::default(),
             held_for: 0,

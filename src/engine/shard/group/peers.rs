@@ -273,6 +273,7 @@ impl Shard {
             PeerMessage::ForwardsOverdue(range) => self.close_forwards(from, range),
             PeerMessage::ForwardsClosed { range, index } => self.take_closed(from, range, index),
             PeerMessage::Priority(priority) => self.log_priority(from, priority),
+            PeerMessage::Memory(report) => self.note_budget(from, report, now),
             PeerMessage::Late => self.group.pace.note_late(from, now),
             PeerMessage::Forwarded {
                 request,

@@ -107,10 +107,14 @@ impl Shard {
         }
     }
 
-    /// Returns the priority that this member reports. Leadership must not return to a full disk, or to a member that stops.
+    /// Returns whether leadership must not come to this member: its disk is full, or it stops.
+    pub(super) fn is_unfit_to_lead(&self) -> bool {
+        self.storage.is_full() || self.stopping || self.group.preference.is_leaving
+    }
+
+    /// Returns the priority that this member reports.
     fn own_priority(&self) -> u32 {
-        let is_unfit = self.storage.is_full() || self.stopping || self.group.preference.is_leaving;
-        if is_unfit && !self.state.cluster.priorities_at_head().is_empty() {
+        if self.is_unfit_to_lead() && !self.state.cluster.priorities_at_head().is_empty() {
             return 0;
         }
         self.settings.leader_priority
@@ -133,6 +137,7 @@ impl Shard {
         let is_eligible = |id: &MemberId| {
             self.raft.priority(*id) > self.raft.priority(self.raft.id())
                 && self.has_caught_up(*id)
+                && !self.is_too_small_to_lead(*id)
                 && !self.group.preference.is_paused(*id, now)
                 && !self.state.cluster.leaving_at_head().contains(id)
         };

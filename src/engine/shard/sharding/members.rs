@@ -183,7 +183,8 @@ impl Shard {
     pub(super) fn balance_leaders(&mut self, now: Instant) {
         let wanted = self
             .wanted_leader()
-            .filter(|id| *id != self.raft.id() && self.has_caught_up(*id));
+            .filter(|id| *id != self.raft.id() && self.has_caught_up(*id))
+            .filter(|id| !self.is_too_small_to_lead(*id));
         let Members {
             successor,
             handed_to,

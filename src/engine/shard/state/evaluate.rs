@@ -126,6 +126,7 @@ impl Shard {
             && self.group.pace.allows(self.raft.last_index())
             && self.storage.log.staged_bytes() < SHARD_STAGED_BYTES_MAX / 2
             && !self.group.transfers.holds_writes()
+            && !self.awaits_larger_leader()
             && self.has_auth()
             && !self.requests.announcement.is_unsent()
     }

@@ -2,12 +2,12 @@
 //!
 //! Readers never cause a rejection. The memory of clients is not part of the measured memory, and cursors that keep
 //! compacted versions are ended when a limit is reached. While such versions are being freed, the limits are a little
-//! higher.
+//! higher. The budgets of followers count too: see `group::budgets`.
 
 use std::time::Duration;
 
 use crate::base::Instant;
-use crate::base::limits::RECLAIM_HEADROOM_DIVISOR;
+use crate::base::limits::{RECLAIM_HEADROOM_DIVISOR, SPACE_WARNING_PERCENT};
 use crate::keyspace::Keyspace;
 use crate::raft::Role;
 use crate::shard::Shard;
@@ -16,6 +16,9 @@ use crate::shard::event::{Alarm, AlarmKind, Notice, Refusal};
 
 /// Shortest time between two reports of the same kind.
 const REPORT_INTERVAL: Duration = Duration::from_mins(1);
+
+/// Shortest time between two warnings of a near limit.
+const WARNING_INTERVAL: Duration = Duration::from_mins(10);
 
 /// Shortest time for which the alarm shows a rejected write, so that a probe sees it.
 const ALARM_TIME: Duration = Duration::from_secs(10);
@@ -33,46 +36,106 @@ pub(crate) struct Memory {
     /// Time of the last rejected write. Cleared when a write is accepted, when the memory is well below the budget, and when
     /// this member no longer leads.
     exhausted_at: Option<Instant>,
-    /// Times of the last reports of a rejected write, and of ended cursors.
+    /// Whether only the followers lacked room for that write.
+    is_for_followers: bool,
+    /// Times of the last reports: of a rejected write, ended cursors, a near limit, and an exceeded budget.
     rejected_at: Option<Instant>,
     ended_at: Option<Instant>,
+    near_at: Option<Instant>,
+    exceeded_at: Option<Instant>,
 }
 
 impl Memory {
-    /// Returns the memory that counts towards `budget`. It follows the keyspace between two measurements, and includes room
-    /// for deleting all keys: that is the way out of a full member.
-    pub(in crate::shard) fn used_bytes(&self, keyspace: &Keyspace, budget: u64) -> u64 {
-        let reserved = keyspace
-            .deletion_bytes()
-            .saturating_sub(budget / DELETION_HEADROOM_DIVISOR);
-        (self.measured_bytes + keyspace.size_bytes()).saturating_sub(self.keyspace_bytes) + reserved
+    /// Returns the last measurement, corrected by the change of the keyspace since then.
+    pub(in crate::shard) fn allocated_bytes(&self, keyspace: &Keyspace) -> u64 {
+        (self.measured_bytes + keyspace.size_bytes()).saturating_sub(self.keyspace_bytes)
     }
 
     /// Returns whether writes are rejected for the budget, although no alarm is in the log.
     pub(in crate::shard) fn is_exhausted(&self) -> bool {
         self.exhausted_at.is_some()
     }
+
+    pub(in crate::shard) fn has_exhausted_own(&self) -> bool {
+        self.is_exhausted() && !self.is_for_followers
+    }
+
+    pub(in crate::shard) fn has_exhausted_followers(&self) -> bool {
+        self.is_exhausted() && self.is_for_followers
+    }
 }
 
 impl Shard {
+    /// Returns the memory that counts towards the budget. It includes room for deleting all keys: that is the way out
+    /// of a full member.
+    pub(in crate::shard) fn memory_used_bytes(&self) -> u64 {
+        let (memory, keyspace) = (&self.storage.memory, &self.state.keyspace);
+        let headroom = self.settings.memory_budget_bytes / DELETION_HEADROOM_DIVISOR;
+        let reserved = keyspace.deletion_bytes().saturating_sub(headroom);
+        let size = keyspace.size_bytes();
+        size.max(memory.allocated_bytes(keyspace) + reserved)
+    }
+
+    /// Returns the size of the keyspace at which the budget is exhausted.
+    pub(in crate::shard) fn capacity_bytes(&self) -> u64 {
+        let other_bytes = self.memory_used_bytes() - self.state.keyspace.size_bytes();
+        self.settings
+            .memory_budget_bytes
+            .saturating_sub(other_bytes)
+    }
+
     pub(in crate::shard) fn memory_measured(&mut self, used_bytes: u64, now: Instant) {
         let (memory, keyspace) = (&mut self.storage.memory, &self.state.keyspace);
         // A tick may repeat the last measurement. The keyspace's growth since then must still count.
         if used_bytes != memory.measured_bytes || used_bytes == 0 {
             (memory.measured_bytes, memory.keyspace_bytes) = (used_bytes, keyspace.size_bytes());
         }
-        let (used, budget) = (
-            memory.used_bytes(keyspace, self.settings.memory_budget_bytes),
-            self.settings.memory_budget_bytes,
-        );
-        let has_room = used < budget - budget / RECLAIM_HEADROOM_DIVISOR;
+        let is_well_below =
+            |bytes: u64, limit: u64| bytes < limit - limit / RECLAIM_HEADROOM_DIVISOR;
+        let has_room = is_well_below(self.memory_used_bytes(), self.settings.memory_budget_bytes)
+            && is_well_below(keyspace.size_bytes(), self.group.budgets.majority_bytes());
         let is_leader = self.raft.role() == Role::Leader;
-        memory
+        self.storage
+            .memory
             .exhausted_at
             .take_if(|at| !is_leader || has_room && now.since(*at) >= ALARM_TIME);
+        self.warn_of_limits(now);
     }
 
-    /// Rejects a write that adds `cost` bytes, if they exceed the quota or the budget.
+    /// Warns of the limit that this member reaches first.
+    fn warn_of_limits(&mut self, now: Instant) {
+        let (used_bytes, budget_bytes) =
+            (self.memory_used_bytes(), self.settings.memory_budget_bytes);
+        let is_follower = self.raft.leader().is_some_and(|id| id != self.raft.id());
+        if is_follower && used_bytes > budget_bytes {
+            if is_due(&mut self.storage.memory.exceeded_at, now, REPORT_INTERVAL) {
+                self.notices.push(Notice::AboveBudget {
+                    used_bytes,
+                    budget_bytes,
+                });
+            }
+            return;
+        }
+        let (flag, used_bytes, limit_bytes) = match self.settings.quota_bytes {
+            Some(quota) if quota <= self.capacity_bytes() => (
+                "--quota-backend-bytes",
+                self.state.keyspace.size_bytes(),
+                quota,
+            ),
+            _ => ("--memory-budget-bytes", used_bytes, budget_bytes),
+        };
+        if used_bytes > limit_bytes / 100 * SPACE_WARNING_PERCENT
+            && is_due(&mut self.storage.memory.near_at, now, WARNING_INTERVAL)
+        {
+            self.notices.push(Notice::NearLimit {
+                flag,
+                used_bytes,
+                limit_bytes,
+            });
+        }
+    }
+
+    /// Rejects a write that adds `cost` bytes, if they exceed the quota, the budget, or the budgets of a majority.
     pub(in crate::shard) fn check_memory(&mut self, cost: u64) -> Result<(), Refusal> {
         let keyspace = &self.state.keyspace;
         let exceeds = |bytes: u64, limit: u64| {
@@ -82,41 +145,43 @@ impl Shard {
             };
             bytes + cost >= limit.saturating_add(headroom)
         };
-        let (size, used) = (
-            keyspace.size_bytes(),
-            self.storage
-                .memory
-                .used_bytes(keyspace, self.settings.memory_budget_bytes),
-        );
+        let (size, used) = (keyspace.size_bytes(), self.memory_used_bytes());
+        let majority = self.group.budgets.majority_bytes();
         let budget = self.settings.memory_budget_bytes;
         let is_above_quota = self
             .settings
             .quota_bytes
             .is_some_and(|quota| exceeds(size, quota));
-        let is_above_budget = exceeds(size.max(used), budget);
-        if is_above_quota || exceeds(size, budget) {
+        let is_above_budget = exceeds(used, budget);
+        let is_above_majority = exceeds(size, majority);
+        let now = self.requests.pending.now;
+        // An alarm in the log would also stop the members with larger budgets.
+        if is_above_quota || !self.group.has_peers && exceeds(size, budget) {
             let alarm = Alarm {
                 member: self.settings.identity.member,
                 kind: AlarmKind::NoSpace,
             };
             // Without room for the alarm itself the refusal stands alone.
             let _raised = self.append_cluster_change(ClusterChange::AlarmRaised(alarm));
-        } else if is_above_budget {
+        } else if is_above_budget || is_above_majority {
             // The rest of the process may shrink by itself, so this alarm is not logged and needs no disarming.
-            self.storage.memory.exhausted_at = Some(self.requests.pending.now);
+            self.storage.memory.exhausted_at = Some(now);
+            self.storage.memory.is_for_followers = !is_above_budget;
         } else {
             self.storage.memory.exhausted_at = None;
             return Ok(());
         }
-        if is_above_budget {
+        if is_above_budget || is_above_majority {
             self.counts.writes_above_budget += 1;
-            if is_due(
-                &mut self.storage.memory.rejected_at,
-                self.requests.pending.now,
-            ) {
-                self.notices.push(Notice::MemoryFull {
-                    used_bytes: size.max(used),
-                    budget_bytes: budget,
+            if is_due(&mut self.storage.memory.rejected_at, now, REPORT_INTERVAL) {
+                self.notices.push(match is_above_budget {
+                    true => Notice::MemoryFull {
+                        used_bytes: used,
+                        budget_bytes: budget,
+                    },
+                    false => Notice::FollowersFull {
+                        capacity_bytes: majority,
+                    },
                 });
             }
         }
@@ -125,23 +190,28 @@ impl Shard {
 
     /// Ends the cursors that keep compacted versions, if the quota or the budget is reached.
     pub(in crate::shard) fn end_costly_cursors(&mut self, now: Instant) {
-        let (memory, keyspace) = (&mut self.storage.memory, &mut self.state.keyspace);
-        if !keyspace.holds_compacted() {
+        if !self.state.keyspace.holds_compacted() {
             return;
         }
-        let size = keyspace.size_bytes();
+        let size = self.state.keyspace.size_bytes();
         let is_full = self.settings.quota_bytes.is_some_and(|quota| size >= quota)
-            || size.max(memory.used_bytes(keyspace, self.settings.memory_budget_bytes))
-                >= self.settings.memory_budget_bytes;
-        if is_full && keyspace.end_compacted_cursors() && is_due(&mut memory.ended_at, now) {
+            || size
+                >= self
+                    .capacity_bytes()
+                    .min(self.group.budgets.majority_bytes());
+        let (memory, keyspace) = (&mut self.storage.memory, &mut self.state.keyspace);
+        if is_full
+            && keyspace.end_compacted_cursors()
+            && is_due(&mut memory.ended_at, now, REPORT_INTERVAL)
+        {
             self.notices.push(Notice::CursorsEnded);
         }
     }
 }
 
 /// Returns whether a report is due, and notes its time then.
-fn is_due(last: &mut Option<Instant>, now: Instant) -> bool {
-    let is_due = last.is_none_or(|last| now.since(last) >= REPORT_INTERVAL);
+fn is_due(last: &mut Option<Instant>, now: Instant, interval: Duration) -> bool {
+    let is_due = last.is_none_or(|last| now.since(last) >= interval);
     if is_due {
         *last = Some(now);
     }

@@ -2,6 +2,7 @@
 //! clock, no thread: a driver performs the effects one at a time.
 
 mod auth;
+mod budgets;
 mod bulk_writes;
 mod checkpoints;
 mod cluster;

@@ -138,10 +138,10 @@ fn unrecognisable_forward_is_sent_once() {
         let (mut cluster, _, follower) = start(level);
         let mut sent = 0;
         cluster.lose(move |_, _, message| {
-            let is_consensus = matches!(message, PeerMessage::Raft { .. });
-            sent += u32::from(!is_consensus);
+            let is_periodic = matches!(message, PeerMessage::Raft { .. } | PeerMessage::Memory(_));
+            sent += u32::from(!is_periodic);
             assert!(sent <= 1, "{message:?}");
-            !is_consensus
+            !is_periodic
         });
         cluster.call(follower, request).0.unwrap_err();
     }

@@ -302,3 +302,28 @@ fn voter_stays_until_its_successor_votes() {
     voters.insert(MemberId(4));
     assert_eq!(groups.prefix_voters(), &voters);
 }
+
+/// Goal: the balancing of leaders does not return a shard to a member whose memory the other shards have filled.
+#[test]
+fn full_member_gets_no_shard() {
+    let mut groups = Groups::default();
+    for id in 1..=3 {
+        groups.start(id, 3);
+    }
+    groups.run(Duration::from_secs(30));
+    let small = groups.prefix.leader();
+    let driver = groups.prefix.member(small);
+    let (mut settings, now) = (driver.settings.clone(), driver.now);
+    settings.memory_budget_bytes = 1_000_000;
+    *driver = Driver::recover(driver.disk.clone(), settings);
+    (driver.now, driver.memory_used_bytes) = (now, 1_000_000);
+    groups.run(Duration::from_secs(5));
+    let term = groups.prefix.member(small).shard.raft().term();
+    groups.run(Duration::from_secs(60));
+    assert_ne!(groups.prefix.leader(), small);
+    assert_eq!(groups.prefix.member(small).shard.raft().term(), term);
+
+    groups.prefix.member(small).memory_used_bytes = 0;
+    groups.run(Duration::from_secs(60));
+    assert_eq!(groups.prefix.leader(), small);
+}

@@ -24,12 +24,12 @@ use kontiki_engine::frame::{
 };
 use kontiki_engine::raft::Body;
 use kontiki_engine::shard::event::{
-    MembershipRequest, PeerMessage, Refusal, Response, WriteRequest,
+    MembershipRequest, MemoryReport, PeerMessage, Refusal, Response, WriteRequest,
 };
 use kontiki_etcd::api::forward::Unreadable;
 use rkyv::{Archive, Serialize};
 
-use self::mirror::{Decode, ToMirror};
+use self::mirror::{Decode, ToMirror, mirror};
 use self::request::Request;
 use self::response::{Answer, Header, Member};
 
@@ -56,6 +56,15 @@ const KIND_PRIORITY: u8 = 10;
 const KIND_PING: u8 = 11;
 const KIND_FORWARDS_OVERDUE: u8 = 12;
 const KIND_FORWARDS_CLOSED: u8 = 13;
+const KIND_MEMORY: u8 = 14;
+
+mirror! {
+    struct Memory for MemoryReport {
+        budget_bytes: u64,
+        capacity_bytes: u64,
+        may_lead: bool,
+    }
+}
 
 /// A client's write on its way to the leader, in version 1.
 #[derive(Archive, Serialize)]
@@ -144,6 +153,10 @@ pub fn encode(
         }
         PeerMessage::Priority(priority) => {
             encoder.frame(label(KIND_PRIORITY), priority, &[], buffer)
+        }
+        PeerMessage::Memory(report) => {
+            let body: Memory = report.to_mirror();
+            encoder.frame(label(KIND_MEMORY), &body, &[], buffer)
         }
         PeerMessage::Late => encoder.frame(label(KIND_LATE), &0_u8, &[], buffer),
         PeerMessage::ForwardsOverdue(range) => {
@@ -297,6 +310,7 @@ pub fn attachment(message: &PeerMessage) -> &[Bytes] {
         PeerMessage::CheckpointBlock { block, .. } => std::slice::from_ref(&block.bytes),
         PeerMessage::Introduce(_)
         | PeerMessage::Late
+        | PeerMessage::Memory(_)
         | PeerMessage::Priority(_)
         | PeerMessage::Forward { .. }
         | PeerMessage::Forwarded { .. }
@@ -326,6 +340,9 @@ pub fn decode(frame: &Frame, version: u8, shard: ShardId) -> Result<PeerMessage,
         KIND_RAFT => decode_raft(frame),
         KIND_PRIORITY => Ok(PeerMessage::Priority(
             access::<u32>(&frame.archive)?.to_native(),
+        )),
+        KIND_MEMORY => Ok(PeerMessage::Memory(
+            access::<Memory>(&frame.archive)?.decode()?,
         )),
         KIND_LATE => Ok(PeerMessage::Late),
         KIND_FORWARDS_OVERDUE => {

@@ -65,10 +65,7 @@ impl Shard {
             return u64::MAX;
         }
         // The old keys are dropped without tombstones.
-        let used = self
-            .storage
-            .memory
-            .used_bytes(&self.state.keyspace, u64::MAX);
+        let used = self.storage.memory.allocated_bytes(&self.state.keyspace);
         limit.saturating_sub(old.max(used))
     }
 

@@ -20,7 +20,8 @@ use kontiki_engine::raft::{
 };
 use kontiki_engine::shard::event::{
     Alarm, AlarmKind, AlarmRequest, CheckpointPosition, ForwardRange, Header, Member,
-    MembershipRefusal, MembershipRequest, PeerMessage, Refusal, Response, Status, WriteRequest,
+    MembershipRefusal, MembershipRequest, MemoryReport, PeerMessage, Refusal, Response, Status,
+    WriteRequest,
 };
 
 /// Every kind of message of a protocol version, with a name for it. None equals another.
@@ -92,6 +93,12 @@ pub(crate) fn all(version: u8) -> Vec<(String, PeerMessage)> {
     if version > 1 {
         add("late".into(), PeerMessage::Late);
         add("priority".into(), PeerMessage::Priority(7));
+        let report = MemoryReport {
+            budget_bytes: 5 << 32,
+            capacity_bytes: 3 << 32,
+            may_lead: true,
+        };
+        add("memory".into(), PeerMessage::Memory(report));
         let range = ForwardRange {
             term: Term(9),
             first: 3 << 32,

@@ -1,0 +1,219 @@
+//! Memory budgets of the followers: growing writes need room at a majority, and a full leader hands over if that helps.
+//!
+//! A follower never rejects entries for memory, because the deletion that frees it comes behind them. It reports its
+//! *capacity* instead: the size of the keyspace at which its budget is exhausted. The leader compares that with its own
+//! keyspace, so a report stays valid while the follower lags. A voter without a report counts as having room.
+//!
+//! Leadership moves only to a larger budget. Capacities cannot decide that, because leading takes memory itself.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::base::{Feature, Instant, MemberId};
+use crate::raft::{Role, majority_size, majority_value};
+use crate::shard::Shard;
+use crate::shard::event::{MemoryReport, Notice, PeerMessage};
+
+/// Time after which a report is repeated, because it may be lost.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(2);
+/// Divisor for the part of the budget by which a capacity must change to be reported at once.
+const CHANGE_DIVISOR: u64 = 256;
+/// Divisor for the part of its budget that a leader has left when it hands over. A hand-over must also gain that much.
+const MARGIN_DIVISOR: u64 = 16;
+/// Divisor for the part of its budget that a smaller member must have left for leadership to return.
+const RETURN_DIVISOR: u64 = 4;
+/// Longest time for which a full member holds writes after its election, until it knows a successor.
+const FIRST_REPORTS_WAIT: Duration = Duration::from_millis(250);
+/// Shortest time between two attempts of a leader to hand over. Writes wait during each.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+
+/// State since the last change of the leader.
+#[derive(Debug, Default)]
+pub(crate) struct Budgets {
+    since: Instant,
+    /// Last report of this follower.
+    sent: Option<(MemoryReport, Instant)>,
+    reports: BTreeMap<MemberId, MemoryReport>,
+    /// Capacity that enough reachable followers have to form a majority with this leader.
+    majority_bytes: Option<u64>,
+    /// Size of the keyspace from which on writes wait for a hand-over.
+    hold_bytes: Option<u64>,
+    /// Last attempt to hand over.
+    asked: Option<(MemberId, Instant)>,
+}
+
+impl Budgets {
+    pub(crate) fn majority_bytes(&self) -> u64 {
+        self.majority_bytes.unwrap_or(u64::MAX)
+    }
+}
+
+impl MemoryReport {
+    fn margin_bytes(self) -> u64 {
+        self.budget_bytes / MARGIN_DIVISOR
+    }
+
+    fn is_larger_than(self, other: MemoryReport) -> bool {
+        self.budget_bytes > other.budget_bytes.saturating_add(other.margin_bytes())
+    }
+}
+
+impl Shard {
+    /// Starts over after a change of the leader.
+    pub(in crate::shard) fn reset_budgets(&mut self, now: Instant) {
+        self.group.budgets = Budgets {
+            since: now,
+            ..Budgets::default()
+        };
+        self.tick_budgets(now);
+    }
+
+    pub(in crate::shard) fn note_budget(
+        &mut self,
+        from: MemberId,
+        report: MemoryReport,
+        now: Instant,
+    ) {
+        if self.raft.role() == Role::Leader {
+            self.group.budgets.reports.insert(from, report);
+            self.tick_budgets(now);
+        }
+    }
+
+    pub(in crate::shard) fn tick_budgets(&mut self, now: Instant) {
+        if self.raft.role() == Role::Leader {
+            let reports = &mut self.group.budgets.reports;
+            reports.retain(|id, _| self.raft.membership().contains(*id));
+            self.update_majority_capacity(now);
+            self.hand_over_if_full(now);
+        } else if let Some(leader) = self.raft.leader()
+            && self.may_write(Feature::MemoryReports)
+        {
+            self.report_budget(leader, now);
+        }
+    }
+
+    /// Returns whether writes wait, because this leader is about to hand over to a member with room.
+    pub(in crate::shard) fn awaits_larger_leader(&self) -> bool {
+        let hold_bytes = self.group.budgets.hold_bytes;
+        hold_bytes.is_some_and(|bytes| self.state.keyspace.size_bytes() >= bytes)
+    }
+
+    /// Returns whether a follower would soon hand over again for its budget.
+    pub(in crate::shard) fn is_too_small_to_lead(&self, id: MemberId) -> bool {
+        let reports = &self.group.budgets.reports;
+        reports.get(&id).is_some_and(|&report| {
+            let needed_bytes =
+                self.state.keyspace.size_bytes() + report.budget_bytes / RETURN_DIVISOR;
+            let mut all = reports.values().copied().chain([self.own_report()]);
+            report.capacity_bytes < needed_bytes && all.any(|other| other.is_larger_than(report))
+        })
+    }
+
+    fn own_report(&self) -> MemoryReport {
+        MemoryReport {
+            budget_bytes: self.settings.memory_budget_bytes,
+            capacity_bytes: self.capacity_bytes(),
+            may_lead: !self.is_unfit_to_lead(),
+        }
+    }
+
+    fn report_budget(&mut self, leader: MemberId, now: Instant) {
+        let report = self.own_report();
+        let is_known = self.group.budgets.sent.is_some_and(|(sent, at)| {
+            now.since(at) < REPEAT_INTERVAL
+                && sent.may_lead == report.may_lead
+                && sent.capacity_bytes.abs_diff(report.capacity_bytes)
+                    <= report.budget_bytes / CHANGE_DIVISOR
+        });
+        if !is_known {
+            self.group.budgets.sent = Some((report, now));
+            self.group
+                .messages
+                .push((leader, PeerMessage::Memory(report)));
+        }
+    }
+
+    fn update_majority_capacity(&mut self, now: Instant) {
+        let capacity = |id: &MemberId| {
+            if *id == self.raft.id() {
+                return Some(u64::MAX);
+            }
+            // The timeout in force may be short, and a short pause of a follower must not fail writes.
+            let silence = now.since(self.raft.progress(*id)?.last_heard_counted);
+            let report = self.group.budgets.reports.get(id);
+            (silence < self.raft.timeout_ceiling())
+                .then(|| report.map_or(u64::MAX, |report| report.capacity_bytes))
+        };
+        // The loss of a majority is no lack of space, so the last value stays.
+        if let Some(bytes) = majority_value(self.raft.membership().voters.iter().map(capacity)) {
+            self.group.budgets.majority_bytes = Some(bytes);
+        }
+    }
+
+    /// Hands over shortly before the budget is exhausted, so that no write fails.
+    fn hand_over_if_full(&mut self, now: Instant) {
+        let own = self.own_report();
+        let successor = self.larger_successor(own, now);
+        let may_find_one = now.since(self.group.budgets.since) < FIRST_REPORTS_WAIT
+            && self.may_write(Feature::MemoryReports)
+            && self
+                .other_voters()
+                .any(|(_, report)| report.is_none_or(|report| report.is_larger_than(own)));
+        self.group.budgets.hold_bytes = (successor.is_some() || may_find_one)
+            .then(|| own.capacity_bytes.saturating_sub(own.margin_bytes()));
+        // A write that is larger than the margin fails before the margin is reached.
+        if (self.awaits_larger_leader() || self.storage.memory.has_exhausted_own())
+            && let Some(to) = successor
+            && self.raft.transfer_leader(Some(to), now).is_ok()
+        {
+            self.group.budgets.asked = Some((to, now));
+            self.notices.push(Notice::LargerLeader(to));
+        }
+    }
+
+    /// Returns the voter to hand over to, if a majority without this leader has room for more data.
+    fn larger_successor(&self, own: MemoryReport, now: Instant) -> Option<MemberId> {
+        let asked = self.group.budgets.asked;
+        if asked.is_some_and(|(_, at)| now.since(at) < RETRY_INTERVAL) {
+            return None;
+        }
+        let reached_bytes = own.capacity_bytes.max(self.state.keyspace.size_bytes());
+        let needed_bytes = reached_bytes.saturating_add(own.margin_bytes());
+        let has_room = |report: MemoryReport| {
+            report.is_larger_than(own) && report.capacity_bytes > needed_bytes
+        };
+        // An older build may have less room, so it takes over only when writes fail here.
+        let assumes_room =
+            !self.may_write(Feature::MemoryReports) && self.storage.memory.has_exhausted_own();
+        let larger = self.other_voters().filter(|&(id, report)| {
+            self.raft.is_recently_active(id) && report.map_or(assumes_room, has_room)
+        });
+        if larger.clone().count() < majority_size(self.raft.membership().voters.len()) {
+            return None;
+        }
+        // Without reports, only an older build is sure not to hand the leadership back.
+        let eligible = larger.filter(|&(id, report)| {
+            report.map_or(self.has_older_build(id, Feature::MemoryReports), |report| {
+                report.may_lead
+            }) && self.has_caught_up(id)
+                && !self.state.cluster.leaving_at_head().contains(&id)
+        });
+        let best = eligible.max_by_key(|&(id, report)| {
+            let is_untried = asked.is_none_or(|(last, _)| last != id);
+            (
+                is_untried,
+                self.raft.priority(id),
+                report.map(|report| report.budget_bytes),
+            )
+        });
+        best.map(|(id, _)| id)
+    }
+
+    fn other_voters(&self) -> impl Iterator<Item = (MemberId, Option<MemoryReport>)> + Clone {
+        let voters = self.raft.membership().voters.iter();
+        voters
+            .filter(|id| **id != self.raft.id())
+            .map(|id| (*id, self.group.budgets.reports.get(id).copied()))
+    }
+}

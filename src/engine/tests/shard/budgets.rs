@@ -1,0 +1,304 @@
+//! Members with different memory budgets.
+
+use kontiki_engine::base::{FeatureLevel, LeaseId, MemberId};
+use kontiki_engine::keyspace::request::DeleteRangeRequest;
+use kontiki_engine::shard::Settings;
+use kontiki_engine::shard::event::{
+    Event, LeaseRequest, LocalRequest, MembershipRequest, Notice, PeerMessage, Refusal, Request,
+    WriteRequest,
+};
+
+use crate::cluster::{Cluster, assert_renewed, renewal};
+use crate::driver::{Disk, Driver, everything, put};
+use crate::group::settings_of;
+
+const SMALL: u64 = 500_000;
+const LARGE: u64 = 1_500_000;
+const VALUE_BYTES: u64 = 10_000;
+const FIRST: MemberId = MemberId(1);
+const SECOND: MemberId = MemberId(2);
+const THIRD: MemberId = MemberId(3);
+
+/// Starts a member for each budget. The first one leads.
+fn start_with(budgets: &[u64], configure: impl Fn(&mut Settings)) -> Cluster {
+    let mut cluster = Cluster::start(budgets.len() as u64, |settings| {
+        settings.memory_budget_bytes = budgets[settings.identity.member.0 as usize - 1];
+        configure(settings);
+    });
+    move_leader(&mut cluster, FIRST);
+    cluster.run(500);
+    cluster
+}
+
+fn start(budgets: &[u64]) -> Cluster {
+    start_with(budgets, |_| {})
+}
+
+fn move_leader(cluster: &mut Cluster, to: MemberId) {
+    let request = Request::Local(LocalRequest::MoveLeader(to));
+    cluster
+        .call(cluster.group.leader(), request)
+        .0
+        .expect("moved");
+}
+
+fn grow(cluster: &mut Cluster) -> Result<(), Refusal> {
+    let request = put("k", vec![b'v'; VALUE_BYTES as usize]);
+    cluster.call(FIRST, request).0.map(drop)
+}
+
+/// Checks that puts succeed until the keyspace has this size.
+#[track_caller]
+fn grow_to(cluster: &mut Cluster, bytes: u64) {
+    while cluster.group.member(FIRST).shard.keyspace().size_bytes() < bytes {
+        assert_eq!(grow(cluster), Ok(()));
+    }
+}
+
+/// Checks that puts succeed up to this size, and no further.
+#[track_caller]
+fn assert_holds(cluster: &mut Cluster, bytes: u64) {
+    grow_to(cluster, bytes - 2 * VALUE_BYTES);
+    assert_eq!(
+        (0..3).try_for_each(|_| grow(cluster)),
+        Err(Refusal::NoSpace)
+    );
+}
+
+fn free(cluster: &mut Cluster) {
+    let delete = DeleteRangeRequest {
+        range: everything(),
+        prev_kv: false,
+    };
+    cluster.call(FIRST, delete).0.expect("deleted");
+    let revision = cluster
+        .group
+        .member(FIRST)
+        .shard
+        .keyspace()
+        .committed_revision();
+    let compact = WriteRequest::Compact {
+        revision,
+        physical: true,
+    };
+    cluster.call(FIRST, compact).0.expect("compacted");
+}
+
+fn has_alarm(cluster: &Cluster, id: MemberId) -> bool {
+    !cluster.group.members[&id].shard.status().alarms.is_empty()
+}
+
+fn notices(cluster: &Cluster, id: MemberId, text: &str) -> usize {
+    let all = cluster.group.members[&id]
+        .notices
+        .iter()
+        .map(Notice::to_string);
+    all.filter(|notice| notice.contains(text)).count()
+}
+
+/// Goal: small followers stop the growth at their budget, but nothing that keeps or frees data. The alarm ends by itself.
+#[test]
+fn followers_outgrew_their_budget() {
+    let mut cluster = start(&[LARGE, SMALL, SMALL]);
+    let term = cluster.term();
+    cluster.grant(60);
+    assert_holds(&mut cluster, SMALL);
+    cluster.run(11_000);
+    assert!(has_alarm(&cluster, FIRST));
+    assert_eq!(notices(&cluster, FIRST, "too few reachable followers"), 1);
+    assert_eq!(
+        notices(&cluster, SECOND, "bytes of --memory-budget-bytes"),
+        1
+    );
+    assert_renewed(cluster.call(SECOND, renewal()).0);
+    cluster
+        .call(SECOND, LeaseRequest::Revoke(LeaseId(7)))
+        .0
+        .expect("revoked");
+    free(&mut cluster);
+    cluster.run(200);
+    assert!(!has_alarm(&cluster, FIRST));
+    assert_holds(&mut cluster, SMALL);
+    assert_eq!(cluster.term(), term);
+}
+
+/// Goal: the capacity of a majority of five counts.
+#[test]
+fn median_of_five() {
+    assert_holds(
+        &mut start(&[LARGE, SMALL, LARGE, SMALL, 2 * SMALL]),
+        2 * SMALL,
+    );
+}
+
+/// Goal: one small follower warns and keeps up. It stops writes only while the majority needs it.
+#[test]
+fn small_follower_stops_no_majority() {
+    let mut cluster = start(&[LARGE, LARGE, SMALL]);
+    grow_to(&mut cluster, 2 * SMALL);
+    cluster.run(500);
+    cluster.group.assert_same();
+    assert_eq!(notices(&cluster, THIRD, "exceeds its memory budget"), 1);
+    assert!(!has_alarm(&cluster, FIRST) && !has_alarm(&cluster, THIRD));
+
+    cluster.group.cut_off.insert(SECOND);
+    cluster.run(500);
+    assert_eq!(grow(&mut cluster), Ok(()));
+    cluster.run(1_000);
+    assert_eq!(grow(&mut cluster), Err(Refusal::NoSpace));
+    cluster.heal();
+    cluster.run(500);
+    assert_holds(&mut cluster, LARGE);
+}
+
+/// Goal: a learner neither stops writes nor makes room for them.
+#[test]
+fn learners_do_not_count() {
+    for (voter, learner) in [(LARGE, SMALL), (SMALL, LARGE)] {
+        let mut cluster = start(&[LARGE, voter]);
+        let add = MembershipRequest::Add {
+            id: THIRD,
+            peer_urls: vec!["http://learner:2380".into()],
+            is_learner: true,
+        };
+        cluster.call(FIRST, add).0.expect("added");
+        let mut settings = settings_of(THIRD.0, 0, 1 << 20);
+        settings.memory_budget_bytes = learner;
+        cluster
+            .group
+            .members
+            .insert(THIRD, Driver::recover(Disk::default(), settings));
+        cluster.run(3_000);
+        assert_holds(&mut cluster, voter);
+        cluster.run(500);
+        cluster.group.assert_same();
+    }
+}
+
+/// Goal: the other memory of followers counts while it lasts, also if reports are lost. A raised budget counts too.
+#[test]
+fn reports_follow_the_memory() {
+    let mut cluster = start(&[LARGE, SMALL]);
+    cluster.group.member(SECOND).memory_used_bytes = SMALL;
+    cluster.run(200);
+    assert_eq!(grow(&mut cluster), Err(Refusal::NoSpace));
+    cluster.lose(|_, _, message| matches!(message, PeerMessage::Memory(_)));
+    cluster.group.member(SECOND).memory_used_bytes = 0;
+    cluster.run(200);
+    cluster.heal();
+    cluster.run(2_200);
+    assert_holds(&mut cluster, SMALL);
+    cluster.restart(SECOND, |settings| settings.memory_budget_bytes = LARGE);
+    cluster.run(500);
+    assert_holds(&mut cluster, LARGE);
+}
+
+/// Goal: a small leader hands over before a write fails, also if it is elected when it is already full.
+#[test]
+fn small_leader_hands_over() {
+    let mut cluster = start(&[SMALL, LARGE, LARGE]);
+    grow_to(&mut cluster, 2 * SMALL);
+    let request = Request::Local(LocalRequest::MoveLeader(FIRST));
+    cluster.group.ask(cluster.group.leader(), request);
+    assert_holds(&mut cluster, LARGE);
+    assert_eq!(
+        notices(&cluster, FIRST, "has reached its --memory-budget-bytes"),
+        2
+    );
+}
+
+/// Goal: a member with a full disk does not become the successor.
+#[test]
+fn successor_has_disk_space() {
+    for (full, successor) in [(SECOND, THIRD), (THIRD, SECOND)] {
+        let mut cluster = start(&[SMALL, LARGE, LARGE]);
+        cluster
+            .group
+            .member(full)
+            .hand_in(Event::CheckpointRoom(false));
+        cluster.run(200);
+        grow_to(&mut cluster, SMALL);
+        assert_eq!(cluster.group.leader(), successor);
+    }
+}
+
+/// Goal: a full leader stays if no majority has larger budgets, although its followers use less memory.
+#[test]
+fn no_needless_election() {
+    for budgets in [[SMALL; 3], [SMALL, SMALL, LARGE]] {
+        let mut cluster = start(&budgets);
+        let term = cluster.term();
+        cluster.group.member(FIRST).memory_used_bytes = SMALL / 2;
+        cluster.run(200);
+        assert_holds(&mut cluster, SMALL / 2);
+        cluster.run(15_000);
+        assert_eq!(cluster.term(), term);
+    }
+}
+
+/// Goal: a full leader whose successor was down leaves no alarm behind.
+#[test]
+fn hand_over_waits_for_a_majority() {
+    let mut cluster = start(&[SMALL, LARGE, LARGE]);
+    cluster.group.cut_off.insert(THIRD);
+    cluster.run(1_500);
+    assert_holds(&mut cluster, SMALL);
+    assert_eq!(cluster.group.leader(), FIRST);
+    cluster.heal();
+    cluster.run(1_500);
+    assert!(!has_alarm(&cluster, FIRST));
+    assert_holds(&mut cluster, LARGE);
+}
+
+/// Goal: leadership returns to a higher priority only when that member has room again.
+#[test]
+fn priority_waits_for_room() {
+    let mut cluster = start_with(&[SMALL, LARGE, LARGE], |settings| {
+        settings.leader_priority += u32::from(settings.identity.member == FIRST);
+    });
+    grow_to(&mut cluster, SMALL);
+    let term = cluster.term();
+    cluster.run(70_000);
+    assert_eq!(cluster.term(), term);
+    free(&mut cluster);
+    cluster.run(5_000);
+    assert_eq!(cluster.group.leader(), FIRST);
+}
+
+/// Goal: beside an older build there are no reports. That build counts as having room, and takes over once.
+#[test]
+fn older_builds_have_room() {
+    for first in [LARGE, SMALL] {
+        let mut cluster = start_with(&[first, SMALL, SMALL], |settings| {
+            if settings.identity.member == SECOND {
+                settings.level = FeatureLevel(11);
+            }
+        });
+        cluster.lose(|_, _, message| {
+            assert!(!matches!(message, PeerMessage::Memory(_)));
+            false
+        });
+        assert_holds(&mut cluster, first);
+        cluster.run(500);
+        let term = cluster.term();
+        cluster.run(15_000);
+        assert_eq!((cluster.group.leader(), cluster.term()), (SECOND, term));
+    }
+}
+
+/// Goal: the log names the limit that comes first, once, and before a write fails.
+#[test]
+fn warning_names_the_flag() {
+    for (quota, budget, flag) in [
+        (Some(SMALL), LARGE, "--quota-backend-bytes"),
+        (Some(LARGE), SMALL, "--memory-budget-bytes"),
+        (None, SMALL, "--memory-budget-bytes"),
+    ] {
+        let mut cluster = start_with(&[budget], |settings| settings.quota_bytes = quota);
+        for (percent, count) in [(75, 0), (85, 1)] {
+            grow_to(&mut cluster, SMALL * percent / 100);
+            cluster.run(500);
+            assert_eq!(notices(&cluster, FIRST, flag), count);
+        }
+    }
+}
