@@ -64,7 +64,10 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} needs more than 100 ms for one sync in a hundred."
       - alert: KontikiQuotaNearlyUsed
-        expr: etcd_mvcc_db_total_size_in_bytes / etcd_server_quota_backend_bytes > 0.85
+        # If the memory budget ends before the quota, the next rule fires instead.
+        expr: |
+          etcd_mvcc_db_total_size_in_bytes / etcd_server_quota_backend_bytes > 0.85
+          unless etcd_server_quota_backend_bytes < kontiki_quota_bytes
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -74,7 +77,13 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} nears its memory budget. Compact, or add memory."
+          summary: "{{ $labels.instance }} nears its memory budget. Compact, or add memory and raise --memory-budget-bytes."
+      - alert: KontikiMemoryExceeded
+        expr: kontiki_memory_used_bytes > kontiki_memory_budget_bytes
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} exceeds --memory-budget-bytes and may be killed. Compact, or add memory."
       - alert: KontikiOverloaded
         expr: sum without (core) (rate(kontiki_calls_overloaded_total[5m])) > 0
         for: 10m

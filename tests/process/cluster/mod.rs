@@ -6,6 +6,7 @@ mod alone;
 mod backends;
 mod bad_disk;
 mod birth;
+mod budgets;
 mod certificates;
 mod damaged_files;
 mod follow;

@@ -1,11 +1,12 @@
 //! Problems of one member, each with its remedy.
 
+use kontiki_engine::base::limits::SPACE_WARNING_PERCENT;
 use kontiki_etcd::api::pb::etcdserverpb::{Member, StatusResponse};
 
 use super::metrics::{Metrics, label};
 
 /// Share of the quota or of the memory budget above which there is a warning.
-const FULL_SHARE: f64 = 0.8;
+const FULL_SHARE: f64 = SPACE_WARNING_PERCENT as f64 / 100.0;
 /// Mean time of a sync above which there is a warning.
 const SLOW_SYNC_SECONDS: f64 = 0.1;
 
@@ -45,25 +46,8 @@ impl Facts {
         if self.lacks_leader() {
             found.push(self.no_leader());
         }
-        let memory = self
-            .metrics
-            .highest_ratio("kontiki_memory_used_bytes", "kontiki_memory_budget_bytes");
-        let has_rejected = self.metrics.sum("kontiki_memory_rejected_writes_total") > Some(0.0);
-        if mentions("NOSPACE")
-            && has_rejected
-            && memory.is_some_and(|(used, budget)| used > FULL_SHARE * budget)
-        {
-            found.push(finding(
-                "its memory budget is exhausted, so writes that need space are refused with NOSPACE",
-                "Delete keys and run `compaction`, or raise --memory-budget-bytes. If `alarm list` still shows the \
-                 alarm then, run `alarm disarm`.",
-            ));
-        } else if mentions("NOSPACE") {
-            found.push(finding(
-                "the alarm NOSPACE is raised, so writes that need space are refused",
-                "Delete keys and run `compaction`, or give the members more quota, memory or disk. \
-                 Then run `alarm disarm`.",
-            ));
+        if mentions("NOSPACE") {
+            found.push(self.no_space());
         }
         if mentions("CORRUPT") {
             found.push(finding(
@@ -119,24 +103,11 @@ impl Facts {
             }
             found.push(finding(fact, advice));
         }
-        let pair = |first, second| self.metrics.highest_ratio(first, second);
         for (flag, sizes) in [
-            (
-                "--quota-backend-bytes",
-                pair(
-                    "etcd_mvcc_db_total_size_in_bytes",
-                    "etcd_server_quota_backend_bytes",
-                ),
-            ),
-            (
-                "--memory-budget-bytes",
-                pair("kontiki_memory_used_bytes", "kontiki_memory_budget_bytes"),
-            ),
+            ("--quota-backend-bytes", self.near_quota()),
+            ("--memory-budget-bytes", self.near_budget()),
         ] {
-            if let Some((used, limit)) = sizes
-                && limit > 0.0
-                && used > FULL_SHARE * limit
-            {
+            if let Some((used, limit)) = sizes {
                 found.push(finding(
                     format!(
                         "it uses {} of the {} of {flag}",
@@ -146,6 +117,19 @@ impl Facts {
                     "Delete keys and run `compaction`, or raise the flag.",
                 ));
             }
+        }
+        if self
+            .near_budget()
+            .is_some_and(|(used, budget)| used > budget)
+            && self
+                .metrics
+                .series("etcd_server_is_leader")
+                .any(|(_, value)| value == 0.0)
+        {
+            found.push(finding(
+                "it exceeds its memory budget and may run out of memory, because a follower must apply all writes",
+                "Give it as much memory as the other members.",
+            ));
         }
         if let Some(count) = self.metrics.sum("kontiki_calls_overloaded_total")
             && count > 0.0
@@ -166,7 +150,7 @@ impl Facts {
             ));
         }
         found.extend(super::shards::warnings(&self.metrics));
-        let syncs = pair(
+        let syncs = self.metrics.highest_ratio(
             "etcd_disk_wal_fsync_duration_seconds_sum",
             "etcd_disk_wal_fsync_duration_seconds_count",
         );
@@ -182,6 +166,52 @@ impl Facts {
             ));
         }
         found
+    }
+
+    /// Returns the size and the quota of the fullest shard, if it nears its quota and has the memory to reach it.
+    fn near_quota(&self) -> Option<(f64, f64)> {
+        let values = |name| self.metrics.series(name).map(|(_, value)| value);
+        // Older builds and etcd lack this metric.
+        let mut configured = values("kontiki_quota_bytes");
+        values("etcd_mvcc_db_total_size_in_bytes")
+            .zip(values("etcd_server_quota_backend_bytes"))
+            .filter(|&(_, limit)| configured.next().is_none_or(|quota| quota <= limit))
+            .filter(is_near)
+            .max_by(|a, b| a.0.total_cmp(&b.0))
+    }
+
+    /// Returns the used memory and the budget, if the member nears its budget.
+    fn near_budget(&self) -> Option<(f64, f64)> {
+        self.metrics
+            .highest_ratio("kontiki_memory_used_bytes", "kontiki_memory_budget_bytes")
+            .filter(is_near)
+    }
+
+    /// Names the limit behind the alarm NOSPACE.
+    fn no_space(&self) -> Finding {
+        let is_set = |name| self.metrics.sum(name) > Some(0.0);
+        if is_set("kontiki_memory_followers_full") {
+            return finding(
+                "too few reachable followers have memory left, so writes that need space are refused with NOSPACE",
+                "Delete keys and run `compaction`, start missing members, or raise --memory-budget-bytes of the \
+                 followers that `explain --cluster` names.",
+            );
+        }
+        if is_set("kontiki_memory_rejected_writes_total") && self.near_budget().is_some() {
+            return finding(
+                "its memory budget is exhausted, so writes that need space are refused with NOSPACE",
+                "Delete keys and run `compaction`, or raise --memory-budget-bytes. If `alarm list` still shows the \
+                 alarm then, run `alarm disarm`.",
+            );
+        }
+        let remedy = match self.near_quota() {
+            Some(_) => "raise --quota-backend-bytes",
+            None => "give the members more quota, memory or disk",
+        };
+        finding(
+            "the alarm NOSPACE is raised, so writes that need space are refused",
+            format!("Delete keys and run `compaction`, or {remedy}. Then run `alarm disarm`."),
+        )
     }
 
     #[must_use]
@@ -239,6 +269,10 @@ impl Facts {
                 .series("etcd_network_active_peers")
                 .any(|(labels, count)| labels.contains(&label) && count > 0.0)
     }
+}
+
+fn is_near(&(used, limit): &(f64, f64)) -> bool {
+    limit > 0.0 && used > FULL_SHARE * limit
 }
 
 pub fn finding(fact: impl Into<String>, advice: impl Into<String>) -> Finding {

@@ -219,7 +219,8 @@ fn shard_rows(own: MemberId, figures: &Figures) -> Vec<Row> {
         (GAUGE, "etcd_server_proposals_pending", "Writes that wait for their commit.", figures.pending_writes),
         (COUNTER, "etcd_server_proposals_failed_total", "Writes that timed out.", counts.late_writes),
         (COUNTER, "etcd_server_read_indexes_failed_total", "Reads that timed out.", counts.late_reads),
-        (GAUGE, "etcd_server_quota_backend_bytes", "Quota of the keyspace.", status.db_size_quota_bytes.unsigned_abs()),
+        (GAUGE, "etcd_server_quota_backend_bytes", "Size that the keyspace can reach within the quota and the memory budget.", figures.size_bytes_max()),
+        (GAUGE, "kontiki_quota_bytes", "Quota of the keyspace, as configured.", status.db_size_quota_bytes.unsigned_abs()),
         (GAUGE, "etcd_mvcc_db_total_size_in_bytes", "Size of the keyspace.", status.db_size_bytes.unsigned_abs()),
         (GAUGE, "etcd_mvcc_db_total_size_in_use_in_bytes", "Size of the keyspace.", status.db_size_in_use_bytes.unsigned_abs()),
         (COUNTER, "etcd_mvcc_put_total", "Puts applied.", tally.puts),
@@ -250,6 +251,7 @@ fn shard_rows(own: MemberId, figures: &Figures) -> Vec<Row> {
         (GAUGE, "kontiki_pending_requests", "Requests without a response.", figures.pending_requests),
         (GAUGE, "kontiki_memory_used_bytes", "Allocated memory, without that of clients.", figures.memory_used_bytes),
         (GAUGE, "kontiki_memory_budget_bytes", "Memory above which writes are refused.", figures.memory_budget_bytes),
+        (GAUGE, "kontiki_memory_followers_full", "1 while this leader rejects writes for the budgets of its followers.", figures.are_followers_full.into()),
         (COUNTER, "kontiki_memory_rejected_writes_total", "Writes rejected for the memory budget.", counts.writes_above_budget),
     ]
 }

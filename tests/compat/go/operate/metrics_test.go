@@ -72,7 +72,7 @@ var ofEtcdOnly = regexp.MustCompile(`^go_|^promhttp_|_go_version|_grpc_proxy_|_d
 // TestKnownLoad: after the same requests, kontiki and etcd show the same values, under the same names, labels and types.
 func TestKnownLoad(t *testing.T) {
 	t.Parallel()
-	members := member.Group(t, member.Options{Flags: []string{"--metrics=extensive"}}, member.Newest(t), member.Subject(t))
+	members := member.Group(t, member.Options{Flags: []string{"--metrics=extensive", "--quota-backend-bytes=16777216"}}, member.Newest(t), member.Subject(t))
 	const put = `grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary"}`
 	for _, m := range members {
 		client, ctx := connect(t, m)
@@ -115,7 +115,7 @@ func TestKnownLoad(t *testing.T) {
 			"etcd_server_is_leader":                                                                  1,
 			"etcd_server_leader_changes_seen_total":                                                  1,
 			"etcd_server_proposals_pending":                                                          0,
-			"etcd_server_quota_backend_bytes":                                                        2 << 30,
+			"etcd_server_quota_backend_bytes":                                                        16 << 20,
 			"etcd_mvcc_put_total":                                                                    10,
 			"etcd_debugging_mvcc_total_put_size_in_bytes":                                            70,
 			"etcd_mvcc_delete_total":                                                                 1,

@@ -146,6 +146,11 @@ tests:
       - {series: 'etcd_mvcc_db_total_size_in_bytes{instance="b", shard="1"}', values: 84x10}
       - {series: 'etcd_server_quota_backend_bytes{instance="a", shard="1"}', values: 100x10}
       - {series: 'etcd_server_quota_backend_bytes{instance="b", shard="1"}', values: 100x10}
+      - {series: 'kontiki_quota_bytes{instance="a", shard="1"}', values: 100x10}
+      # The memory budget of c ends before its quota.
+      - {series: 'etcd_mvcc_db_total_size_in_bytes{instance="c"}', values: 86x10}
+      - {series: 'etcd_server_quota_backend_bytes{instance="c"}', values: 100x10}
+      - {series: 'kontiki_quota_bytes{instance="c"}', values: 1000x10}
     alert_rule_test:
       - {alertname: KontikiQuotaNearlyUsed, eval_time: 9m}
       - alertname: KontikiQuotaNearlyUsed
@@ -166,7 +171,19 @@ tests:
         eval_time: 10m
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
-            exp_annotations: {summary: "a nears its memory budget. Compact, or add memory."}
+            exp_annotations: {summary: "a nears its memory budget. Compact, or add memory and raise --memory-budget-bytes."}
+  - name: a follower above its budget
+    interval: 1m
+    input_series:
+      - {series: 'kontiki_memory_used_bytes{instance="a"}', values: 99x4 101x5}
+      - {series: 'kontiki_memory_budget_bytes{instance="a"}', values: 100x10}
+    alert_rule_test:
+      - {alertname: KontikiMemoryExceeded, eval_time: 5m}
+      - alertname: KontikiMemoryExceeded
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: a}
+            exp_annotations: {summary: "a exceeds --memory-budget-bytes and may be killed. Compact, or add memory."}
   - name: rejected calls
     interval: 1m
     input_series:
