@@ -11,8 +11,12 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 /// size. So after a large compaction, new values would take new pages while the freed ones are still resident.
 ///
 /// The default of four arenas for each CPU would cost a large server memory, and time in each measurement of the heap.
+///
+/// By default, each allocation of 16 KiB or more gets a further page, for a random offset. That is up to a quarter more
+/// memory, which the budget would not count and no defragmentation could free.
 #[expect(unsafe_code, reason = "jemalloc finds its options by a symbol")]
 // SAFETY: jemalloc defines this symbol weakly, as a pointer to a C string, so that a program can replace it. A reference to
 // an array is a thin pointer, and the array ends with a zero.
 #[unsafe(export_name = "_rjem_malloc_conf")]
-static OPTIONS: &[u8; 49] = b"thp:always,lg_extent_max_active_fit:63,narenas:8\0";
+static OPTIONS: &[u8; 71] =
+    b"thp:always,lg_extent_max_active_fit:63,narenas:8,cache_oblivious:false\0";

@@ -13,7 +13,7 @@ fn huge_pages_are_requested() {
     let report = String::from_utf8_lossy(&output.stderr);
     assert!(
         report.contains(
-            "variable malloc_conf): \"thp:always,lg_extent_max_active_fit:63,narenas:8\""
+            "variable malloc_conf): \"thp:always,lg_extent_max_active_fit:63,narenas:8,cache_oblivious:false\""
         ),
         "{report}"
     );
