@@ -7,6 +7,7 @@ use std::ops::{AddAssign, Bound, SubAssign};
 
 use super::keys::{self, Keys};
 use super::record::Key;
+use super::relocate::Mover;
 use super::span::Span;
 
 /// Parts in one branch, and keys in one leaf: moving half of a list of these (1 KiB of versions in a leaf,
@@ -131,6 +132,27 @@ impl<P: Part> Branch<P> {
         let result = change(part);
         self.count += part.count();
         result
+    }
+
+    /// Visits the parts from the key `from` on, until `visit` returns a result. Moves the bound of each completed part,
+    /// and the own lists after the last one.
+    pub(super) fn relocate<T>(
+        &mut self,
+        from: &[u8],
+        mover: &mut Mover,
+        mut visit: impl FnMut(&mut P, &mut Mover) -> Option<T>,
+    ) -> Option<T> {
+        for at in self.covering(from)..self.parts.len() {
+            if let Some(stopped) = visit(&mut self.parts[at], mover) {
+                return Some(stopped);
+            }
+            if at > 0 {
+                mover.key(self.bounds.handle_mut(at - 1));
+            }
+        }
+        self.bounds.relocate_lists(mover);
+        mover.list(&mut self.parts);
+        None
     }
 
     /// Takes what was split off the part at `at`.

@@ -174,6 +174,27 @@ impl History {
         low
     }
 
+    /// Gives the change at `revision` a new handle of its key. Returns whether the revision is recent enough for a search.
+    pub(super) fn rebind(&mut self, revision: Revision, key: &Key) -> bool {
+        let after = self.chunks.partition_point(|chunk| chunk.first <= revision);
+        let Some(chunk) = after.checked_sub(1).map(|index| &mut self.chunks[index]) else {
+            return false;
+        };
+        let (mut low, mut high) = (0, chunk.keys.len() - 1);
+        while low < high {
+            let middle = usize::midpoint(low, high);
+            if chunk.revision(middle) < revision {
+                low = middle + 1;
+            } else {
+                high = middle;
+            }
+        }
+        if chunk.keys[low] == *key {
+            chunk.keys[low] = key.clone();
+        }
+        true
+    }
+
     /// Returns the number of changes that were ever taken off the end. While it stays the same, each place stands for
     /// the same change.
     pub(super) fn truncated(&self) -> u64 {

@@ -20,6 +20,7 @@ use super::hints::{Hints, Place};
 use super::history::ChangeKind;
 use super::leaf::Leaf;
 use super::record::{Key, Record};
+use super::relocate::Mover;
 use super::revision::Revision;
 use super::span::Span;
 use super::versions::{Versions, VersionsMut};
@@ -239,6 +240,21 @@ impl KeyIndex {
                 return;
             }
         }
+    }
+
+    /// Visits the keys from `from` on, until `visit` returns a result. It may replace handles by equal ones. Moves the
+    /// lists of each part of the index that it completes.
+    pub(super) fn relocate<T>(
+        &mut self,
+        from: &[u8],
+        mover: &mut Mover,
+        mut visit: impl FnMut(&mut Key, &mut VersionsMut<'_>, &mut Mover) -> Option<T>,
+    ) -> Option<T> {
+        self.branches.relocate(from, mover, |branch, mover| {
+            branch.relocate(from, mover, |leaf, mover| {
+                leaf.relocate(from, mover, &mut visit)
+            })
+        })
     }
 
     /// Returns the place of a key, or the place where it belongs.

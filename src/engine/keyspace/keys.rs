@@ -16,6 +16,7 @@ use std::cmp::Ordering;
 
 use super::prefetch::CACHE_LINE_BYTES;
 use super::record::Key;
+use super::relocate::Mover;
 
 /// Longer lists of heads are halved before they are counted through: counting has no branches to guess and
 /// waits for all its memory at once, but looks at everything.
@@ -44,6 +45,16 @@ impl Keys {
     /// All of them.
     pub(super) fn as_slice(&self) -> &[Key] {
         &self.keys
+    }
+
+    /// Returns a key, to replace it by an equal one.
+    pub(super) fn handle_mut(&mut self, at: usize) -> &mut Key {
+        &mut self.keys[at]
+    }
+
+    pub(super) fn relocate_lists(&mut self, mover: &mut Mover) {
+        mover.list(&mut self.heads);
+        mover.list(&mut self.keys);
     }
 
     /// Returns the index of `key`, or the index where it belongs.

@@ -8,6 +8,7 @@ use super::branch::{KeyCount, PARTS_MAX, Part};
 use super::key_bits::KeyBits;
 use super::keys::Keys;
 use super::record::{Key, Record};
+use super::relocate::Mover;
 use super::span::Span;
 use super::versions::{VersionList, Versions, VersionsMut};
 
@@ -81,6 +82,28 @@ impl Leaf {
         } else {
             ControlFlow::Continue(())
         }
+    }
+
+    /// Does this leaf's part of [`KeyIndex::relocate`](super::index::KeyIndex::relocate).
+    pub(super) fn relocate<T>(
+        &mut self,
+        from: &[u8],
+        mover: &mut Mover,
+        visit: &mut impl FnMut(&mut Key, &mut VersionsMut<'_>, &mut Mover) -> Option<T>,
+    ) -> Option<T> {
+        let mut rest = self.position(from).unwrap_or_else(|at| at)..self.len();
+        let stopped = rest.find_map(|at| {
+            visit(
+                self.keys.handle_mut(at),
+                &mut self.versions.at_mut(at),
+                mover,
+            )
+        });
+        if stopped.is_none() {
+            self.keys.relocate_lists(mover);
+            self.versions.relocate_lists(mover);
+        }
+        stopped
     }
 
     /// Returns the indexes of the keys in `span`; an inverted interval gives an inverted range.

@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::Keyspace;
 use super::record::{Key, Record};
-use super::steps::Steps;
+use super::steps::{RELOCATE_STEPS, Steps};
 use crate::base::limits::{ENDED_LEASES_MAX, WRITE_RESPONSE_BYTES_MAX};
 use crate::base::{Index, LeaseId};
 
@@ -19,6 +19,8 @@ use crate::base::{Index, LeaseId};
 pub const LEASE_BYTES: u64 = 64;
 /// Memory of the place of a key among those of its lease.
 pub const ATTACHED_KEY_BYTES: u64 = 24;
+/// Entries of a tree that are relocated together. A node at the end of a run may stay, and so do the upper levels.
+const RELOCATED_RUN: usize = 256;
 
 /// A lease that exists.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -126,6 +128,15 @@ pub(super) struct Leases {
     ended: Option<Ended>,
     /// Whether any lease has had a remaining time.
     has_remaining: bool,
+}
+
+/// Progress of a relocation: the tree that it works on, and the last entry that it has moved there.
+#[derive(Debug)]
+pub(super) enum LeaseRelocation {
+    Table(Option<LeaseId>),
+    Attached(Option<LeaseId>),
+    /// The keys of the first lease from this id on.
+    Keys(Bound<LeaseId>, Option<Key>),
 }
 
 /// Committed ends of leases, oldest first.
@@ -410,6 +421,43 @@ impl Leases {
         }
     }
 
+    /// Replaces the handle of an attached key. Returns the steps that this took.
+    pub(super) fn rebind(&mut self, id: LeaseId, key: &Key) -> usize {
+        let Some(keys) = self.attached.get_mut(&id).filter(|keys| keys.contains(key)) else {
+            return 0;
+        };
+        keys.replace(key.clone());
+        2 * RELOCATE_STEPS
+    }
+
+    /// Moves the nodes of the trees for the rest of the slice. Returns whether that is complete.
+    pub(super) fn relocate(&mut self, progress: &mut LeaseRelocation, steps: &mut Steps) -> bool {
+        use LeaseRelocation::{Attached, Keys, Table};
+        while steps.take() {
+            *progress = match progress {
+                Table(last) => match reinsert(&mut self.table, *last, steps) {
+                    None => Attached(None),
+                    last => Table(last),
+                },
+                Attached(last) => match reinsert(&mut self.attached, *last, steps) {
+                    None => Keys(Bound::Unbounded, None),
+                    last => Attached(last),
+                },
+                Keys(from, last) => {
+                    let mut rest = self.attached.range_mut((*from, Bound::Unbounded));
+                    let Some((id, keys)) = rest.next() else {
+                        return true;
+                    };
+                    match reinsert_keys(keys, last.take(), steps) {
+                        None => Keys(Bound::Excluded(*id), None),
+                        last => Keys(Bound::Included(*id), last),
+                    }
+                }
+            };
+        }
+        false
+    }
+
     fn reattach(&mut self, key: &Key, from: LeaseId, to: LeaseId) {
         if let Some(keys) = self.attached.get_mut(&from) {
             self.attached_count -= u64::from(keys.remove(key));
@@ -472,7 +520,36 @@ impl Keyspace {
     }
 }
 
-fn behind(last: Option<LeaseId>) -> (Bound<LeaseId>, Bound<LeaseId>) {
+/// Removes and inserts a run of the entries behind `last`, which gives them new nodes. Returns the last one of a full run.
+fn reinsert<V>(
+    map: &mut BTreeMap<LeaseId, V>,
+    last: Option<LeaseId>,
+    steps: &mut Steps,
+) -> Option<LeaseId> {
+    let run = Vec::from_iter(
+        map.extract_if(behind(last), |_, _| true)
+            .take(RELOCATED_RUN),
+    );
+    let last = run.get(RELOCATED_RUN - 1).map(|(id, _)| *id);
+    steps.take_many(run.len() * RELOCATE_STEPS);
+    map.extend(run);
+    last
+}
+
+/// Works like [`reinsert`] on the keys of a lease.
+fn reinsert_keys(keys: &mut BTreeSet<Key>, last: Option<Key>, steps: &mut Steps) -> Option<Key> {
+    let run = Vec::from_iter(keys.extract_if(behind(last), |_| true).take(RELOCATED_RUN));
+    let last = run.get(RELOCATED_RUN - 1).cloned();
+    steps.take_many(run.len() * RELOCATE_STEPS);
+    if keys.is_empty() {
+        // An emptied tree keeps its root node.
+        *keys = BTreeSet::new();
+    }
+    keys.extend(run);
+    last
+}
+
+fn behind<T>(last: Option<T>) -> (Bound<T>, Bound<T>) {
     (
         last.map_or(Bound::Unbounded, Bound::Excluded),
         Bound::Unbounded,

@@ -46,6 +46,7 @@ pub mod digest;
 pub mod events;
 pub mod live;
 pub mod markers;
+pub mod relocate;
 pub mod state;
 mod sweep;
 pub mod v2;
@@ -134,6 +135,8 @@ pub struct Keyspace {
     reclaim: Reclaim,
     tally: Tally,
     size_bytes: u64,
+    /// Sum of all that was subtracted from `size_bytes`.
+    freed_bytes: u64,
     planted: Planted,
 }
 
@@ -168,6 +171,7 @@ impl Keyspace {
             cursors: RefCell::default(),
             reclaim: Reclaim::default(),
             size_bytes: 0,
+            freed_bytes: 0,
             planted: Planted::NOTHING,
         }
     }
@@ -245,6 +249,12 @@ impl Keyspace {
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
         self.size_bytes + self.leases.size_bytes() + self.v2.root(View::Head).content_bytes()
+    }
+
+    /// Returns the accounted memory of all keys, versions and leases that this keyspace has freed.
+    #[must_use]
+    pub fn freed_bytes(&self) -> u64 {
+        self.freed_bytes + self.tally.leases_ended * leases::LEASE_BYTES
     }
 
     /// Returns a lease, if it exists at the head.
@@ -430,10 +440,9 @@ impl Keyspace {
 
     /// Accounts for a version that is no longer held.
     fn forget(&mut self, key: &[u8], record: &Record, key_gone: bool) {
-        self.size_bytes -= version_bytes(record.value());
-        if key_gone {
-            self.size_bytes -= key_bytes(key);
-        }
+        let bytes = version_bytes(record.value()) + if key_gone { key_bytes(key) } else { 0 };
+        self.size_bytes -= bytes;
+        self.freed_bytes += bytes;
     }
 }
 

@@ -30,6 +30,11 @@ impl Key {
         &self.0.slice
     }
 
+    /// Returns whether another handle exists.
+    pub(super) fn is_shared(&self) -> bool {
+        ThinArc::strong_count(&self.0) > 1
+    }
+
     /// Loads the length and the end of the key, which may be in different cache lines.
     pub(super) fn prefetch(&self) {
         std::hint::black_box(self.bytes().last().copied());
@@ -238,6 +243,16 @@ impl Record {
         bytes.extend_from_slice(prefix);
         bytes.extend_from_slice(value);
         Record(ThinArc::from_header_and_slice(packed, &bytes))
+    }
+
+    /// Returns whether another handle exists.
+    pub(super) fn is_shared(&self) -> bool {
+        ThinArc::strong_count(&self.0) > 1
+    }
+
+    /// Returns the same version in a new allocation.
+    pub(super) fn duplicate(&self) -> Record {
+        Record(ThinArc::from_header_and_slice(self.packed(), &self.0.slice))
     }
 
     /// Loads this handle, but not the version.

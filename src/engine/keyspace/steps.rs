@@ -15,6 +15,8 @@ pub const TRUNCATE_STEPS: usize = 5;
 pub const RECLAIM_STEPS: usize = 8;
 /// To look at a version in the order of the keys, and free it.
 pub const SWEEP_STEPS: usize = 2;
+/// To move an allocation, beside what [`Steps::of_bytes`] says of it, or to find and replace another handle of it.
+pub const RELOCATE_STEPS: usize = 2;
 /// To copy a key into an answer, beside what [`Steps::of_bytes`] says of its value.
 pub const PACK_STEPS: usize = 2;
 /// To count an interval by the numbers in the index, at both of its ends.

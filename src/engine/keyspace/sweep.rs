@@ -30,6 +30,7 @@ impl Sweep {
     pub(super) fn run(&mut self, keyspace: &mut Keyspace, steps: &mut Steps) -> bool {
         let is_below = |record: &Record| record.main() < self.below;
         let (mut stopped, mut deleted) = (None, Vec::<Key>::new());
+        let size_before = keyspace.size_bytes;
         keyspace.keys.scan_mut(&self.rest, |key, versions| {
             for count in 0_usize.. {
                 if steps.spent() {
@@ -58,6 +59,7 @@ impl Sweep {
             }
             ControlFlow::Continue(())
         });
+        keyspace.freed_bytes += size_before - keyspace.size_bytes;
         // A scan cannot remove keys.
         for key in deleted {
             keyspace.drop_oldest(key.bytes(), |_, _| true);

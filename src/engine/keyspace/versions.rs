@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use super::key_bits::KeyBits;
 use super::keys;
 use super::record::Record;
+use super::relocate::Mover;
 use super::revision::Revision;
 
 /// Earlier versions of a key, oldest first; a queue, because the oldest are dropped first. Not empty.
@@ -85,6 +86,11 @@ impl VersionList {
         self.older.reserve_exact(right.older.len());
         self.older.append(&mut right.older);
         keys::append(&mut self.newest, right.newest);
+    }
+
+    pub(super) fn relocate_lists(&mut self, mover: &mut Mover) {
+        mover.list(&mut self.newest);
+        mover.list(&mut self.older);
     }
 
     /// Returns the index in `older` of a key with earlier versions.
@@ -214,6 +220,29 @@ impl VersionsMut<'_> {
     /// Returns the version written last, committed or not.
     pub(super) fn newest(&self) -> &Record {
         &self.list.newest[self.at]
+    }
+
+    /// Moves the list of the earlier versions.
+    pub(super) fn relocate_list(&mut self, mover: &mut Mover) {
+        if let Some(index) = self.list.older_index(self.at) {
+            mover.queue(&mut self.list.older[index]);
+        }
+    }
+
+    /// Returns the versions at or after `from`, oldest first, to replace them by equal ones.
+    pub(super) fn since_mut(
+        &mut self,
+        from: Option<Revision>,
+    ) -> impl Iterator<Item = &mut Record> {
+        let is_before = move |record: &Record| from.is_some_and(|from| record.revision() < from);
+        let index = self.list.older_index(self.at);
+        let VersionList { newest, older, .. } = &mut *self.list;
+        let older = index.map(|index| {
+            let first = older[index].partition_point(is_before);
+            older[index].range_mut(first..)
+        });
+        let newest = Some(&mut newest[self.at]).filter(|newest| !is_before(newest));
+        older.into_iter().flatten().chain(newest)
     }
 
     /// Adds a version above all others.

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use kontiki_engine::base::{Index, LeaseId};
 use kontiki_engine::keyspace::Keyspace;
 use kontiki_engine::keyspace::range::RangeJob;
+use kontiki_engine::keyspace::relocate::Relocation;
 use kontiki_engine::keyspace::request::*;
 use kontiki_engine::keyspace::revision::View;
 use kontiki_engine::keyspace::steps::Steps;
@@ -21,6 +22,8 @@ enum Op {
     Commit(usize),
     Truncate(usize),
     Reclaim(usize),
+    /// Works on a relocation for so many steps, but not in the keyspace with unlimited slices.
+    Relocate(usize),
     Range(RangeRequest),
     /// Starts a read, works one step, and goes on after other operations.
     Hold(RangeRequest),
@@ -252,6 +255,7 @@ fn op() -> impl Strategy<Value = Op> {
         8 => (0usize..6).prop_map(Op::Commit),
         2 => (0usize..4).prop_map(Op::Truncate),
         4 => (1usize..5).prop_map(Op::Reclaim),
+        8 => (1usize..40).prop_map(Op::Relocate),
         6 => range_request().prop_map(Op::Range),
         2 => range_request().prop_map(Op::Hold),
         1 => Just(Op::Release),
@@ -281,6 +285,7 @@ struct Scenario {
     rigs: [Rig; 3],
     held: Vec<Held>,
     taken: Option<Taken>,
+    passes: [Option<Relocation>; 2],
     /// Entries as a log would hold them, from index one.
     entries: Vec<Vec<u8>>,
 }
@@ -293,6 +298,7 @@ impl Scenario {
             rigs,
             held: vec![],
             taken: None,
+            passes: [None, None],
             entries: vec![],
         }
     }
@@ -319,6 +325,12 @@ impl Scenario {
             Op::Reclaim(steps) => self.rigs.iter_mut().for_each(|rig| {
                 rig.keyspace.reclaim(&mut Steps::new(steps));
             }),
+            Op::Relocate(steps) => {
+                for (rig, pass) in self.rigs.iter_mut().step_by(2).zip(&mut self.passes) {
+                    pass.get_or_insert_with(|| Relocation::new(usize::MAX));
+                    pass.take_if(|pass| pass.run(&mut rig.keyspace, &mut Steps::new(steps)));
+                }
+            }
             Op::Range(request) => {
                 let expected = self.expected(&request);
                 for rig in &mut self.rigs {
