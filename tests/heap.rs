@@ -5,7 +5,14 @@ mod allocator;
 
 use std::hint::black_box;
 
+use bytes::Bytes;
+use kontiki::keyspace::Keyspace;
+use kontiki::keyspace::apply::ApplyJob;
+use kontiki::keyspace::effects::Effect;
+use kontiki::keyspace::relocate::Relocation;
+use kontiki::keyspace::steps::Steps;
 use kontiki::runtime::heap;
+use rkyv::rancor::Error;
 
 /// Returns the page faults of this thread that needed no disk.
 fn fault_count() -> u64 {
@@ -42,4 +49,54 @@ fn turnover_counts_allocated_and_freed_bytes() {
     assert_eq!(heap::thread_turnover_bytes() - before, 4_096);
     drop(buffer);
     assert_eq!(heap::thread_turnover_bytes() - before, 8_192);
+}
+
+/// Applies and commits one entry.
+fn apply(keyspace: &mut Keyspace, effects: Vec<Effect>) {
+    let entry = rkyv::to_bytes::<Error>(&effects).expect("an archive");
+    let effects = rkyv::access::<rkyv::Archived<Vec<Effect>>, Error>(&entry).expect("valid");
+    let (index, steps) = (keyspace.applied_index().next(), &mut Steps::new(usize::MAX));
+    assert!(
+        ApplyJob::replay(keyspace, index)
+            .run(keyspace, effects, steps)
+            .is_some()
+    );
+    keyspace.commit(index);
+    assert!(!keyspace.reclaim(steps));
+}
+
+/// Goal: one pass closes the holes between small keys, their versions, the index and the leases.
+#[test]
+fn relocation_closes_holes() {
+    let (mut keyspace, mut rng) = (Keyspace::new(), fastrand::Rng::with_seed(1));
+    let leases = Vec::from_iter((0..100_000).map(|_| rng.i64(1..)));
+    for &id in &leases {
+        let put = Effect::Put {
+            key: format!("{:032x}", rng.u128(..)).into(),
+            value: Bytes::from_static(&[0; 40]),
+            lease: id,
+        };
+        apply(
+            &mut keyspace,
+            vec![Effect::GrantLease { id, ttl_seconds: 1 }, put],
+        );
+    }
+    for five in leases.chunks(6).map(|six| &six[1..]) {
+        apply(
+            &mut keyspace,
+            five.iter().map(|&id| Effect::EndLease { id }).collect(),
+        );
+    }
+    let revision = keyspace.head_revision();
+    apply(&mut keyspace, vec![Effect::Compact { revision }]);
+    let hole_bytes = || {
+        heap::allocated_bytes();
+        heap::hole_bytes()
+    };
+    let (before, _bypass) = (hole_bytes(), heap::CacheBypass::begin());
+    let mut pass = Relocation::new(heap::large_bytes());
+    while !pass.run(&mut keyspace, &mut Steps::new(100)) {}
+    let after = hole_bytes();
+    println!("holes of {before} bytes before the pass, {after} after it");
+    assert!(10 * after < before);
 }

@@ -355,6 +355,7 @@ impl Cluster {
                 process.tick_planned = None;
                 process.shard.set_wall_time(Duration::from_nanos(now.0));
                 let memory_used_bytes = process.memory_used_bytes(now);
+                self.measure_heap(member, memory_used_bytes);
                 self.hand_in(member, Event::Tick { memory_used_bytes })?;
                 self.report_checkpoint_room(member)
             }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use kontiki_engine::base::limits::RECLAIM_HEADROOM_DIVISOR;
 use kontiki_engine::keyspace::request::{DeleteRangeRequest, PutRequest};
 use kontiki_engine::raft::majority_value;
+use kontiki_engine::shard::HeapUsage;
 use kontiki_engine::shard::event::{AlarmKind, AlarmRequest, Request, WriteRequest};
 
 use super::checker::history::value_of;
@@ -22,6 +23,8 @@ const SHORT_VALUES_BYTES: u64 = 10_000;
 const LARGE_BUDGET_FACTOR: u64 = 3;
 /// Time after which a leader in a calm cluster has the reports of its followers.
 const REPORTS_TIME: Duration = Duration::from_secs(3);
+/// Holes that leave writes no room under any budget.
+const HOLE_BYTES: u64 = 1 << 62;
 
 /// Limit on the memory of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,6 +67,30 @@ impl Process {
 }
 
 impl Cluster {
+    /// Gives a member with a limit many holes in every third quarter of a second. Members differ in these times, so a
+    /// defragmentation that changes any state makes them diverge.
+    pub(super) fn measure_heap(&mut self, number: usize, used_bytes: u64) {
+        let member = &mut self.members[number];
+        let Some(process) = member
+            .process
+            .as_mut()
+            .filter(|process| process.setup.limit.is_some())
+        else {
+            return;
+        };
+        let quarters = self.now.since(Moment(0)).as_millis() as usize / 250;
+        let usage = HeapUsage {
+            used_bytes,
+            hole_bytes: HOLE_BYTES * u64::from(quarters % 3 == number % 3),
+            large_bytes: self.conditions.value_long_max / 2,
+            ..HeapUsage::default()
+        };
+        let effects = process
+            .shard
+            .heap_measured(usage, member.clock.read(self.now));
+        self.statistics.heap_passes += u64::from(effects.has_pass);
+    }
+
     /// Checks that the values fit into the largest limit, while all members have theirs. Under faults, a leader may lack
     /// the reports of smaller followers.
     pub(super) fn check_limit(&self) -> Verdict {

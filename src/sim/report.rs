@@ -76,6 +76,8 @@ statistics! {
     disarms,
     /// Damage that a scrub found.
     scrub_findings,
+    /// Ticks during a defragmentation of the heap.
+    heap_passes,
     /// Terms that had a leader, after the first.
     leader_changes,
     /// Uncommitted tails that were replaced.

@@ -1,12 +1,14 @@
 //! Limits of the engine and of the files and peers of a member, tied together at compile time.
 
 mod clients;
+mod heap;
 mod v2;
 mod watches;
 
 use std::time::Duration;
 
 pub use self::clients::*;
+pub use self::heap::*;
 pub use self::v2::*;
 pub use self::watches::*;
 

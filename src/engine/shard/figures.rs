@@ -14,6 +14,9 @@ pub struct Counts {
     pub late_writes: u64,
     pub late_reads: u64,
     pub writes_above_budget: u64,
+    /// Defragmentations that have begun, and ticks in which writes have used up their room beside one.
+    pub heap_passes: u64,
+    pub heap_delays: u64,
     pub leases_renewed: u64,
     pub leases_expired: u64,
     pub appends_sent: u64,
@@ -41,6 +44,8 @@ pub struct Figures {
     pub pending_requests: u64,
     pub long_reads: u64,
     pub is_receiving: bool,
+    pub has_heap_pass: bool,
+    pub heap_hole_bytes: u64,
     pub revision: u64,
     pub compacted_revision: u64,
     pub auth_revision: u64,
@@ -88,6 +93,8 @@ impl Shard {
             counts: self.counts,
             long_reads: self.requests.reads.running_count() as u64,
             is_receiving: self.checkpoint_sender().is_some(),
+            has_heap_pass: self.state.heap.has_pass(),
+            heap_hole_bytes: self.state.heap.usage.hole_bytes,
             tally: keyspace.tally(),
             pending_writes: self.requests.writes.len() as u64
                 + last.saturating_sub(self.raft.commit().0),

@@ -56,6 +56,7 @@ use self::state::auto_compaction::AutoCompactor;
 use self::state::cluster::ClusterChange;
 use self::state::entry::{ClusterEffect, EntryBody};
 pub use self::state::first::{FirstCheckpoint, FirstState};
+pub use self::state::heap::{HeapEffects, HeapUsage};
 use self::state::leases::LeaseTimers;
 use self::state::replay::Replayed;
 pub use self::state::{cluster, replay, salvage};
@@ -606,7 +607,9 @@ impl Shard {
         self.repair_log();
         // Before any lease can expire.
         self.run_renewals(steps);
-        self.evaluate_writes(steps);
+        if !self.state.holds_writes() {
+            self.evaluate_writes(steps);
+        }
         self.activity.end();
         self.decide_cut_writes();
         self.limit_acknowledgements();

@@ -29,6 +29,16 @@ impl Shard {
         !self.is_fenced() && (self.has_awaited_work() || self.background_count() > 0)
     }
 
+    /// Returns whether work is left that is worth a longer turn. A defragmentation is not, unless writes wait for it.
+    #[must_use]
+    pub fn has_pressing_work(&self) -> bool {
+        let state = &self.state;
+        let can_wait =
+            state.heap.has_pass() && !state.holds_writes() && !state.keyspace.holds_compacted();
+        !self.is_fenced()
+            && (self.has_awaited_work() || self.background_count() > usize::from(can_wait))
+    }
+
     /// Whether a commit is in flight, and no client waits for other work.
     #[must_use]
     pub fn waits_for_commit_only(&self) -> bool {
@@ -58,15 +68,16 @@ impl Shard {
     }
 
     fn has_awaited_work(&self) -> bool {
-        self.has_job()
+        let has_writes = self.has_job()
             || self.state.applier.has_work()
             || (!self.requests.writes.is_empty()
                 && self.may_evaluate()
                 && !self.requests.rounds.is_holding)
+            || self.can_follow_root() && self.may_evaluate();
+        has_writes && !self.state.holds_writes()
             || self.requests.bulk.is_due()
             || self.can_renew()
             || self.can_read()
-            || self.can_follow_root() && self.may_evaluate()
             || self.can_identify()
     }
 
@@ -74,6 +85,7 @@ impl Shard {
     fn background_count(&self) -> usize {
         let has_timers = (self.leases.has_work() || self.has_v2_expiry())
             && !self.stopping
+            && !self.state.holds_writes()
             && self.may_evaluate();
         usize::from(has_timers)
             + usize::from(self.state.reclaiming)

@@ -246,7 +246,7 @@ pub(super) const LOCAL_ADDRESS: &str = "the kernel chooses the address of outgoi
 const NO_POLLING: &str = "idle cores always sleep, because polling has shown no gain";
 const NO_BACKEND: &str = "there is no bbolt backend";
 /// Reason why defragmentation needs no option.
-pub(super) const NO_DEFRAG: &str = "there is nothing to defragment";
+pub(super) const NO_DEFRAG: &str = "there is no database file to defragment";
 const OWN_LOG: &str = "log retention follows --checkpoint-payload-bytes and --checkpoint-log-bytes";
 const OWN_COMPACTION: &str =
     "compaction takes effect at once, and frees memory incrementally in the background";

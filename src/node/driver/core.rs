@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use kontiki_engine::base::limits::{MEMORY_MEASURE_IDLE, MIB, SEAL_IDLE};
+use kontiki_engine::base::limits::SEAL_IDLE;
 use kontiki_engine::base::{CoreId, Instant, ShardId};
 use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::shard::event::{
@@ -27,6 +27,7 @@ use super::active::LogBytes;
 use super::checkpoint_reserve::CheckpointReserve;
 use super::demand::{Demand, Offer};
 use super::group::{Group, Peers};
+use super::heap_meter::HeapMeter;
 use super::leaders::Leaders;
 use super::recorder::Recorder;
 use super::router::{Doorbell, Outbound, Router, Session};
@@ -54,9 +55,6 @@ const SLICES_TIME: Duration = Duration::from_micros(150);
 
 /// Most responses of a turn that leave before its messages to peers. More would delay the next round of reads.
 const RESPONSES_FIRST_MAX: usize = 2;
-
-/// Bytes that a core allocates or frees before a tick measures the memory early.
-const MEASURE_TURNOVER_BYTES: u64 = 2 * MIB;
 
 /// Mail from one core to another.
 #[derive(Debug)]
@@ -170,11 +168,7 @@ pub struct Turns {
     /// Cores whose mailboxes had no room for their last batch.
     lost: Vec<CoreId>,
     timing: Timing,
-    /// Memory in use at the last measurement.
-    memory_used_bytes: u64,
-    memory_measured_at: Instant,
-    /// Value of [`heap::thread_turnover_bytes`] at that time.
-    measured_turnover_bytes: u64,
+    heap: HeapMeter,
     /// Whether this member has begun to serve clients.
     serving: bool,
     /// Whether all cores were told that this member was removed.
@@ -210,9 +204,7 @@ impl Turns {
             offers: Vec::new(),
             lost: Vec::new(),
             timing: Timing::default(),
-            memory_used_bytes: 0,
-            memory_measured_at: Instant::default(),
-            measured_turnover_bytes: 0,
+            heap: HeapMeter::default(),
             serving: false,
             removal_told: false,
             stopped_at: None,
@@ -366,7 +358,9 @@ impl Turns {
         }
         if std::mem::take(&mut self.gathered.more) {
             self.hand_in(Event::Continue, now, steps);
-            while self.core.shard.has_work() && self.core.clock.now().since(now) < SLICES_TIME {
+            while self.core.shard.has_pressing_work()
+                && self.core.clock.now().since(now) < SLICES_TIME
+            {
                 self.hand_in(Event::Continue, now, &mut self.core.shard.turn_steps(0));
             }
         }
@@ -474,7 +468,7 @@ impl Turns {
                 let retransmission_ms = crate::io::retransmission::shortest_ms();
                 self.core.shard.set_retransmission_ms(retransmission_ms);
             }
-            let memory_used_bytes = self.memory_used_bytes;
+            let memory_used_bytes = self.heap.usage.used_bytes;
             self.core.shard.set_wall_time(crate::io::clock::wall());
             self.hand_in(Event::Tick { memory_used_bytes }, now, steps);
         }
@@ -565,15 +559,13 @@ impl Turns {
         }
     }
 
-    /// Measures the process's memory if the last figure may be stale. A measurement costs as much as a put.
     fn measure_memory(&mut self, now: Instant) {
-        let turnover_bytes = heap::thread_turnover_bytes();
-        if turnover_bytes - self.measured_turnover_bytes >= MEASURE_TURNOVER_BYTES
-            || now.since(self.memory_measured_at) >= MEMORY_MEASURE_IDLE
-        {
-            self.memory_used_bytes = (self.core.memory_used_bytes)();
-            self.memory_measured_at = now;
-            self.measured_turnover_bytes = turnover_bytes;
+        if self.heap.is_due(now) {
+            let (used_bytes, shard) = ((self.core.memory_used_bytes)(), &mut self.core.shard);
+            let usage = self
+                .heap
+                .measure(used_bytes, shard.keyspace().freed_bytes(), now);
+            self.heap.perform(shard.heap_measured(usage, now));
         }
     }
 

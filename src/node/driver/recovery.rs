@@ -25,6 +25,7 @@ use kontiki_engine::wal::{
     SegmentSequence,
 };
 
+use super::heap_meter::HeapMeter;
 use crate::datadir::checkpoint::{Loaded, Unusable, load_newest};
 use crate::datadir::cut::{cut_log, record_cut, set_checkpoints_aside, was_ever_cut};
 use crate::datadir::directory::{DirectoryError, failed};
@@ -35,7 +36,7 @@ use crate::datadir::{known, unreadable};
 use crate::io::background::{run_background, spawn_background};
 use crate::io::clock::Clock;
 use crate::io::executor::yield_to_io;
-use crate::io::heap::Arena;
+use crate::io::heap::{self, Arena};
 use crate::io::mailbox::{Sender, mailbox};
 use crate::io::stats::CoreStats;
 
@@ -148,11 +149,17 @@ pub struct Turns<'a> {
     pub clock: Clock,
     /// Counters of the core.
     pub stats: &'a CoreStats,
+    pub memory_budget_bytes: u64,
 }
 
 impl Turns<'_> {
-    fn apply(&self, replayer: &mut Replayer) -> bool {
-        self.stats.turn_begin(self.clock.now());
+    fn apply(&self, replayer: &mut Replayer, meter: &mut HeapMeter) -> bool {
+        let now = self.clock.now();
+        self.stats.turn_begin(now);
+        if meter.has_turnover() {
+            let usage = meter.measure(heap::allocated_bytes(), replayer.freed_bytes(), now);
+            meter.perform(replayer.heap_measured(usage, self.memory_budget_bytes, now));
+        }
         let done = replayer.run(&mut Steps::new(SLICE_STEPS_MAX));
         self.stats.turn_end(self.clock.now());
         done
@@ -400,12 +407,13 @@ async fn replay(
     let directory = directory.to_owned();
     let work = move || walk(&directory, recovery, &sender, &applied);
     spawn_background("recovery", work).map_err(RecoveryError::Thread)?;
+    let mut meter = HeapMeter::default();
     loop {
         let message = receiver.receive().await;
         match message.expect("the thread reports before it ends") {
             Walk::Found(batch) => {
                 replayer.take(batch.pieces);
-                while !turns.apply(replayer) {
+                while !turns.apply(replayer, &mut meter) {
                     yield_to_io().await;
                 }
                 // The thread ends before the last batches are applied.

@@ -180,6 +180,7 @@ async fn recover_shard(
     let turns = recovery::Turns {
         clock: shared.clock,
         stats: &core.stats,
+        memory_budget_bytes: settings.memory_budget_bytes,
     };
     let group = GroupRecord {
         known: settings.known.clone(),

@@ -52,10 +52,15 @@ impl Scale {
 
     /// Puts the keys below `data/`.
     async fn fill(self, client: &Client) {
+        self.fill_with(client, |number| format!("data/{number:07}"))
+            .await;
+    }
+
+    async fn fill_with(self, client: &Client, key: fn(usize) -> String) {
         let numbers: Vec<usize> = (0..self.key_count()).collect();
         let put = |number: &usize| RequestOp {
             request: Some(request_op::Request::RequestPut(PutRequest {
-                key: format!("data/{number:07}").into(),
+                key: key(*number).into(),
                 value: vec![b'v'; self.value_bytes].into(),
                 ..PutRequest::default()
             })),
@@ -334,5 +339,48 @@ fn restart_needed_more_than_serving() {
         let restart = peak_mib(&group, 0);
         println!("peak of {serving} MiB while serving, {restart} MiB in the restart");
         assert!(restart * 10 <= serving * 12, "{serving} and {restart} MiB");
+    });
+}
+
+/// Goal: values of another size reuse the memory of scattered deletions, also in the replay after a restart.
+#[test]
+fn survivors_pinned_sparse_slabs() {
+    let [small, large] = [(125, 1_700), (105, 8_000)].map(|(data_mib, value_bytes)| Scale {
+        data_mib,
+        value_bytes,
+        budget_mib: 150,
+    });
+    let mut group = Group::prepare_on_disk("sparse-slabs", 1, &[&small.budget_flag()]);
+    group.start_missing();
+    block_on(async {
+        let client = group.client(0).await;
+        small
+            .fill_with(&client, |number| format!("{}/{number}", number % 6))
+            .await;
+        let full = peak_mib(&group, 0);
+        let deletion = DeleteRangeRequest {
+            key: "1".into(),
+            range_end: "6".into(),
+            ..DeleteRangeRequest::default()
+        };
+        let deleted = client.call::<DeleteRangeResponse>(DELETE_RANGE, &deletion);
+        deleted.await.expect("a deletion");
+        let compaction = CompactionRequest {
+            revision: put(&client, "other", "v").await.expect("a put"),
+            physical: true,
+        };
+        let compacted = client.call::<CompactionResponse>(COMPACT, &compaction);
+        compacted.await.expect("a compaction");
+        large.fill(&client).await;
+        let refilled = peak_mib(&group, 0);
+        group.kill(0);
+        group.start_missing();
+        let survivor = get(&group.client(0).await, "0/6").await.expect("a read");
+        assert_eq!(survivor.expect("a key").0, "v".repeat(small.value_bytes));
+        let restart = peak_mib(&group, 0);
+        println!(
+            "peak of {full} MiB when full, {refilled} MiB when refilled, {restart} MiB in the restart"
+        );
+        assert!(refilled.max(restart) < full + large.data_mib * 2 / 3);
     });
 }

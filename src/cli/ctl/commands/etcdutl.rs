@@ -28,7 +28,7 @@ enum Command {
     Snapshot(Snapshot),
     /// Print the hash of the history in a snapshot
     Hashkv(snapshot_file::HashKv),
-    /// Accept a data directory of Kontiki, which has nothing to defragment
+    /// Accept a data directory of Kontiki, which has no database file to defragment
     Defrag {
         /// Data directory of a member
         #[arg(long, value_name = "DIRECTORY")]

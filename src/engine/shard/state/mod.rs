@@ -10,6 +10,7 @@ pub mod cluster;
 pub(crate) mod entry;
 pub(crate) mod evaluate;
 pub(crate) mod first;
+pub(crate) mod heap;
 pub(crate) mod leases;
 pub(crate) mod migration;
 pub(crate) mod plan;
@@ -21,6 +22,7 @@ mod tokens;
 
 use self::applier::{Applier, OwnWrite};
 use self::cluster::{ClusterChange, ClusterState};
+use self::heap::Heap;
 use self::replay::Entry;
 use crate::base::{Feature, Index};
 use crate::keyspace::Keyspace;
@@ -34,8 +36,9 @@ pub(crate) struct State {
     pub(crate) cluster: ClusterState,
     /// Entries of the log that the keyspace does not hold yet.
     pub(crate) applier: Applier,
-    /// Whether compaction left versions that could be freed now.
+    /// Whether compaction left versions that could be freed now, or the heap is being defragmented.
     pub(crate) reclaiming: bool,
+    pub(crate) heap: Heap,
 }
 
 impl State {
@@ -66,9 +69,15 @@ impl State {
         self.applier.run(&mut self.keyspace, steps)
     }
 
-    /// Frees what compaction gave up, for what is left of the slice.
+    /// Frees what compaction gave up, and then defragments the heap, for what is left of the slice.
     pub(crate) fn reclaim(&mut self, steps: &mut Steps) {
-        self.reclaiming = self.keyspace.v2_mut().reclaim(steps) | self.keyspace.reclaim(steps);
+        self.reclaiming = self.keyspace.v2_mut().reclaim(steps) | self.keyspace.reclaim(steps)
+            || self.heap.relocate(&mut self.keyspace, steps);
+    }
+
+    #[inline]
+    pub(crate) fn holds_writes(&self) -> bool {
+        self.heap.holds_writes(&self.keyspace)
     }
 
     /// Shows everything up to `index` to readers.

@@ -8,9 +8,10 @@ use bytes::Bytes;
 use super::State;
 use super::cluster::ClusterChange;
 use super::entry::{ArchivedEntryBody, EntryBody, ForwardId};
+use super::heap::{HeapEffects, HeapUsage};
 use super::migration::Migration;
 use crate::base::planted::Planted;
-use crate::base::{FeatureLevel, HardState, Index, MemberId};
+use crate::base::{FeatureLevel, HardState, Index, Instant, MemberId};
 use crate::checkpoint::{Restored, Source};
 use crate::frame::{self, AccessError, Record, RecordHeader};
 use crate::keyspace::Keyspace;
@@ -275,6 +276,28 @@ impl Replayer {
             state.reclaim(steps);
         }
         applied && !state.reclaiming
+    }
+
+    /// Returns [`Keyspace::freed_bytes`](crate::keyspace::Keyspace::freed_bytes).
+    #[must_use]
+    pub fn freed_bytes(&self) -> u64 {
+        self.replayed.state.keyspace.freed_bytes()
+    }
+
+    /// Takes a measurement of the heap: a replay makes the same holes as the writes did. [`Replayer::run`] completes a
+    /// pass before it asks for more entries.
+    pub fn heap_measured(
+        &mut self,
+        usage: HeapUsage,
+        budget_bytes: u64,
+        now: Instant,
+    ) -> HeapEffects {
+        let state = &mut self.replayed.state;
+        let effects = state
+            .heap
+            .measured(usage, &state.keyspace, budget_bytes, now);
+        state.reclaiming |= effects.has_pass;
+        effects
     }
 
     /// The end of the log: what it had committed is shown again.

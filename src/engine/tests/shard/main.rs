@@ -12,6 +12,7 @@ mod failover;
 mod flags;
 mod forward;
 mod group;
+mod heap;
 mod hostile;
 mod install;
 mod leases;

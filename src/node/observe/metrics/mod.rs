@@ -200,7 +200,7 @@ impl Metrics {
             (GAUGE, "etcd_debugging_mvcc_pending_events_total", "Responses that watchers have not read.", self.sum(|core| &core.unread_watch_responses)),
             (COUNTER, "etcd_server_slow_apply_total", "Writes that were executed in more than 100 ms.", self.sum(|core| &core.slow_writes)),
             (COUNTER, "etcd_server_slow_read_indexes_total", "Reads that were executed in more than 500 ms.", self.sum(|core| &core.slow_reads)),
-            (GAUGE, "etcd_disk_defrag_inflight", "Always 0: there is nothing to defragment.", 0),
+            (GAUGE, "etcd_disk_defrag_inflight", "Always 0: there is no database file to defragment.", 0),
             (COUNTER, "kontiki_failed_logins_total", "Logins with a wrong user or password.", self.sum(|core| &core.failed_logins)),
         ]
     }
@@ -237,6 +237,10 @@ fn shard_rows(own: MemberId, figures: &Figures) -> Vec<Row> {
         (COUNTER, "etcd_debugging_mvcc_db_compaction_keys_total", "Versions that compactions have freed.", tally.reclaimed),
         (GAUGE, "etcd_mvcc_db_open_read_transactions", "Reads that take several turns.", figures.long_reads),
         (GAUGE, "etcd_server_snapshot_apply_in_progress_total", "1 while a checkpoint is received.", figures.is_receiving.into()),
+        (GAUGE, "kontiki_heap_fragmented_bytes", "Free memory between allocations, which the kernel counts as used.", figures.heap_hole_bytes),
+        (GAUGE, "kontiki_heap_defragmenting", "1 while the heap is being defragmented.", figures.has_heap_pass.into()),
+        (COUNTER, "kontiki_heap_defragmentations_total", "Defragmentations that have begun.", counts.heap_passes),
+        (COUNTER, "kontiki_heap_write_delays_total", "Times that writes were held for a defragmentation, each for up to 100 ms.", counts.heap_delays),
         (GAUGE, "kontiki_leases", "Leases.", figures.leases),
         (GAUGE, "kontiki_election_timeout_milliseconds", "Election timeout in force.", figures.timeouts.election_ms),
         (GAUGE, "kontiki_heartbeat_interval_milliseconds", "Heartbeat interval in force.", figures.timeouts.heartbeat_ms),

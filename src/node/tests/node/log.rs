@@ -310,6 +310,7 @@ fn damaged_checkpoints() {
                     began_in_group: true,
                 };
                 let turns = Turns {
+                    memory_budget_bytes: u64::MAX,
                     clock: Clock::new(),
                     stats: &CoreStats::default(),
                 };
@@ -405,6 +406,7 @@ fn behind_a_received_checkpoint() {
                         began_in_group: true,
                     };
                     let turns = Turns {
+                        memory_budget_bytes: u64::MAX,
                         clock: Clock::new(),
                         stats: &CoreStats::default(),
                     };

@@ -95,6 +95,7 @@ fn three_members() {
             all.stops > 10 && all.upgrades > 2,
             all.disarms > 0 && all.scrub_findings > 2,
             all.durable_notices > 100,
+            all.heap_passes > 20,
             all.appends_held > 100 && all.auth_changes > 100,
             all.faults.get(&FaultKind::Break) > Some(&100),
             all.write_rounds > 10 && all.cancelled > 10 && all.bookings > 10,
