@@ -165,10 +165,13 @@ func (p *phases) importFrom(source *member.Member) {
 	p.reportCopy("import")
 }
 
-// start starts a member with the default budget for two cores, as in docs/reference/limits.md.
+// containerFlags give a member the default budget for two cores, as in docs/reference/limits.md.
+func containerFlags(containerMiB int) []string {
+	return append([]string{"--cores=2", fmt.Sprint("--memory-budget-bytes=", (containerMiB-88)*mib*3/4)}, roomy...)
+}
+
 func (p *phases) start(prepare func(string, []string), flags ...string) {
-	budget := fmt.Sprint("--memory-budget-bytes=", (p.containerMiB-88)*mib*3/4)
-	flags = slices.Concat(flags, roomy, []string{"--cores=2", budget})
+	flags = slices.Concat(flags, containerFlags(p.containerMiB))
 	p.m = member.ClusterOf(p.t, member.Subject(p.t), 1, member.Options{AdvertiseOwnURL: true, MayFail: true, Prepare: prepare, Flags: flags})[0]
 	p.awaitReady()
 }

@@ -54,9 +54,20 @@ func (l load) putKeys(count, valueBytes int) {
 	spread(4, count/100, func(number int) { member.Must(0, l.batch(100*number, valueBytes)) })
 }
 
-// during starts a put every 2 ms while some work lasts, whether the earlier ones are answered or not, and prints their latency.
+// during prints the latency of small puts beside some work.
 func (l load) during(name string, work func()) {
 	l.t.Helper()
+	var took time.Duration
+	times := l.probe(func() {
+		begun := time.Now()
+		work()
+		took = time.Since(begun)
+	})
+	l.t.Logf("%s, %.1f s: %s", name, took.Seconds(), percentiles(times))
+}
+
+// probe starts a put every 2 ms while some work lasts, whether the earlier ones are answered or not, and returns their latency.
+func (l load) probe(work func()) []time.Duration {
 	var times []time.Duration
 	var mutex sync.Mutex
 	var group sync.WaitGroup
@@ -72,13 +83,15 @@ func (l load) during(name string, work func()) {
 			})
 		}
 	})
-	begun := time.Now()
 	work()
-	took := time.Since(begun)
 	isDone.Store(true)
 	group.Wait()
+	return times
+}
+
+func percentiles(times []time.Duration) string {
 	slices.Sort(times)
-	l.t.Logf("%s, %.1f s: puts p50 %v, p99 %v, longest %v", name, took.Seconds(), times[len(times)/2], times[len(times)*99/100], times[len(times)-1])
+	return fmt.Sprintf("puts p50 %v, p99 %v, longest %v", times[len(times)/2], times[len(times)*99/100], times[len(times)-1])
 }
 
 func (l load) calm() { l.t.Helper(); l.during("calm", func() { time.Sleep(10 * time.Second) }) }
