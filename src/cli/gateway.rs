@@ -52,7 +52,7 @@ pub(crate) struct Start {
     /// File with the key of that certificate
     #[arg(long, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
-    /// Use only members of this cluster, instead of the cluster of most endpoints
+    /// Use only members of this cluster, instead of choosing a cluster at the start
     #[arg(long, value_name = "HEX", value_parser = cluster_id)]
     cluster_id: Option<NonZeroU64>,
     /// Connections of clients above which new ones are closed

@@ -10,7 +10,9 @@ use kontiki_engine::base::Instant;
 use kontiki_etcd::api::form;
 use kontiki_etcd::api::method::Method;
 use kontiki_etcd::api::pb::etcdserverpb::watch_request::RequestUnion;
-use kontiki_etcd::api::pb::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use kontiki_etcd::api::pb::etcdserverpb::{
+    ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse,
+};
 
 use crate::client::{Channel, ClientError};
 
@@ -36,10 +38,21 @@ pub fn check(found: u64, expected: u64) -> Result<(), OtherCluster> {
 
 /// Returns the cluster id of a channel's member. `is_local` asks a migrating member for its own cluster.
 pub fn read(channel: &mut Channel, is_local: bool, due: Instant) -> Result<u64, ClientError> {
+    Ok(read_header(channel, is_local, due)?.cluster_id)
+}
+
+/// Like [`read`], but returns the whole header, which also has the member id.
+pub(crate) fn read_header(
+    channel: &mut Channel,
+    is_local: bool,
+    due: Instant,
+) -> Result<ResponseHeader, ClientError> {
     let metadata = is_local.then_some(("kontiki-local", "true"));
     channel.begin(Method::Watch.path(), metadata.as_slice())?;
     channel.send(&request(), false)?;
-    Ok(parse(channel.receive(due)?.ok_or(ClientError::Closed)?)?)
+    Ok(parse_header(
+        channel.receive(due)?.ok_or(ClientError::Closed)?,
+    )?)
 }
 
 pub(crate) fn request() -> WatchRequest {
@@ -55,9 +68,15 @@ pub(crate) fn request() -> WatchRequest {
 
 /// Returns the cluster id in the first response to [`request`].
 pub(crate) fn parse(message: Bytes) -> io::Result<u64> {
+    Ok(parse_header(message)?.cluster_id)
+}
+
+fn parse_header(message: Bytes) -> io::Result<ResponseHeader> {
     let response = form::decode::<WatchResponse>(message).ok();
-    let id = response.and_then(|response| Some(response.header?.cluster_id));
-    id.filter(|id| *id != 0).ok_or_else(|| {
-        io::Error::other("it reports no cluster id: name the members, and not a gRPC proxy")
-    })
+    let header = response.and_then(|response| response.header);
+    header
+        .filter(|header| header.cluster_id != 0)
+        .ok_or_else(|| {
+            io::Error::other("it reports no cluster id: name the members, and not a gRPC proxy")
+        })
 }

@@ -54,6 +54,7 @@ pub(super) enum Session {
 pub(super) struct Calls {
     channel: Channel,
     cluster: u64,
+    member: u64,
     /// Time before which `Status` is not tried, because the member wants a user for it.
     anonymous_until: Instant,
 }
@@ -160,6 +161,7 @@ impl Target {
         Ok(Session::Calls(Box::new(Calls {
             channel: Channel::connect_at(&url, Some(self.address), &settings, self.deadline())?,
             cluster: UNIDENTIFIED,
+            member: 0,
             anonymous_until: Instant::default(),
         })))
     }
@@ -265,6 +267,7 @@ impl Calls {
         };
         Ok(Response {
             cluster: self.cluster,
+            member: self.member,
             is_learner,
             lacks_leader,
             ..Response::default()
@@ -287,7 +290,8 @@ impl Calls {
     /// Opens a stream of the health service. It needs no user, but a learner rejects it, and a member without a leader.
     fn check_anonymously(&mut self, due: Instant) -> Result<(), ClientError> {
         if self.cluster == UNIDENTIFIED {
-            self.cluster = identity::read(&mut self.channel, true, due)?;
+            let header = identity::read_header(&mut self.channel, true, due)?;
+            (self.cluster, self.member) = (header.cluster_id, header.member_id);
         }
         self.channel
             .begin(Method::HealthWatch.path(), &[("hasleader", "true")])?;

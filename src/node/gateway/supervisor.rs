@@ -19,6 +19,7 @@ use crate::io::mailbox::{Sender, mailbox};
 pub(super) async fn run(gateway: Rc<Gateway>) {
     let (sender, mut reports) = mailbox(REPORTS_MAX);
     let (mut directory, mut next_alarm) = (Directory::default(), now() + PROBE_TIME);
+    let mut next_warning = now();
     // Resolves the endpoints that are IP addresses, so that their probes need not wait for a tick.
     directory.addresses(&gateway);
     yield_to_io().await;
@@ -35,6 +36,12 @@ pub(super) async fn run(gateway: Rc<Gateway>) {
         tick(&gateway, now);
         if gateway.choose().is_some() {
             gateway.held.ring();
+        }
+        if now >= next_warning
+            && let Some(text) = ambiguity(&gateway)
+        {
+            next_warning = now + LOG_INTERVAL;
+            tracing::warn!("{text}");
         }
         if gateway.roster.borrow().serves() {
             next_alarm = now + PROBE_TIME;
@@ -55,6 +62,12 @@ pub(super) fn outage(gateway: &Gateway) -> String {
         |member: &Member| member.state == State::Unidentified && roster.cluster().is_none();
     let remedy = if roster.members().values().any(is_undecided) {
         "the endpoints do not agree on a cluster: correct --endpoints, or set --cluster-id"
+    } else if roster
+        .serving_clusters()
+        .iter()
+        .any(|id| Some(*id) != roster.cluster())
+    {
+        "another cluster serves: if it has replaced the gateway's cluster, restart the gateway with its --cluster-id"
     } else {
         "check --endpoints, the network, and that a majority of the members runs"
     };
@@ -62,6 +75,15 @@ pub(super) fn outage(gateway: &Gateway) -> String {
         "no member serves ({}); {remedy}",
         states.as_deref().unwrap_or("no endpoint has an address")
     )
+}
+
+/// Returns a warning if a restart of the gateway could choose the wrong cluster.
+fn ambiguity(gateway: &Gateway) -> Option<String> {
+    let clusters = gateway.roster.borrow().serving_clusters();
+    (clusters.len() > 1 && gateway.settings.cluster.is_none()).then(|| {
+        let ids = Vec::from_iter(clusters.iter().map(|id| format!("{id:x}"))).join(", ");
+        format!("several clusters serve at the endpoints ({ids}); set --cluster-id, or correct --endpoints")
+    })
 }
 
 fn update_addresses(gateway: &Gateway, directory: &mut Directory, sender: &Sender<Report>) {
@@ -126,11 +148,6 @@ fn tick(gateway: &Gateway, now: Instant) {
         .filter(|id| Some(*id) != before && *id != UNIDENTIFIED)
     {
         tracing::info!("using the members of cluster {id:x}");
-        if roster.is_cluster_provisional() {
-            tracing::warn!(
-                "no majority of the endpoints confirms cluster {id:x}; check --endpoints, or set --cluster-id"
-            );
-        }
     }
     for (address, member) in roster.members() {
         let upstream = &upstreams[address];

@@ -7,13 +7,13 @@ mod patience;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use kontiki_engine::base::Instant;
 
-use self::cluster::{ABSENCE, Choice, Vote};
+use self::cluster::{Choice, Vote};
 use self::patience::Patience;
 pub(super) use self::patience::Timing;
 
@@ -89,8 +89,6 @@ pub(super) struct Member {
     /// Time of the last response, to a probe or to a client.
     heard: Instant,
     has_failed: bool,
-    /// Cluster that this address had before, and the time of the change.
-    former_cluster: Option<(u64, Instant)>,
     /// Whether the last probe could have shown that the member lacks a leader.
     reports_leader: bool,
     /// Time at which a tick last changed the state.
@@ -104,6 +102,7 @@ pub(super) struct Member {
 pub(super) struct Roster {
     timing: Timing,
     members: BTreeMap<SocketAddr, Member>,
+    endpoint_count: usize,
     cluster: Choice,
     ticked: Instant,
 }
@@ -118,7 +117,8 @@ impl Roster {
         Roster {
             timing,
             members: BTreeMap::new(),
-            cluster: Choice::new(endpoint_count, cluster, now),
+            endpoint_count,
+            cluster: Choice::new(cluster),
             ticked: now,
         }
     }
@@ -131,8 +131,12 @@ impl Roster {
         self.cluster.id()
     }
 
-    pub(super) fn is_cluster_provisional(&self) -> bool {
-        self.cluster.is_provisional()
+    /// Returns the known clusters that have a leader at a listed endpoint.
+    pub(super) fn serving_clusters(&self) -> BTreeSet<u64> {
+        self.votes()
+            .filter(|vote| vote.serves && vote.endpoint.is_some() && vote.cluster != UNIDENTIFIED)
+            .map(|vote| vote.cluster)
+            .collect()
     }
 
     pub(super) fn serves(&self) -> bool {
@@ -150,7 +154,6 @@ impl Roster {
             responded: never,
             heard: never,
             has_failed: false,
-            former_cluster: None,
             reports_leader: false,
             state_changed: never,
             committed: never,
@@ -179,11 +182,8 @@ impl Roster {
         if let Some(last) = member.response {
             // An expired certificate of the gateway must not hide the cluster of a member, or that it is a learner.
             if response.cluster == UNIDENTIFIED {
-                response.cluster = last.cluster;
+                (response.cluster, response.member) = (last.cluster, last.member);
                 response.is_learner |= last.is_learner;
-            }
-            if response.cluster != last.cluster && last.cluster != UNIDENTIFIED {
-                member.former_cluster = Some((last.cluster, now));
             }
             if response.commit_index > last.commit_index {
                 member.committed = now;
@@ -194,12 +194,6 @@ impl Roster {
         }
         member.response = Some(response);
         (member.responded, member.heard, member.has_failed) = (now, now, false);
-        // A cluster that still has a leader was not replaced: another cluster has reused the address.
-        for other in self.members.values_mut().filter(|_| !response.lacks_leader) {
-            other
-                .former_cluster
-                .take_if(|(id, changed)| *id == response.cluster && now >= *changed + ABSENCE);
-        }
     }
 
     /// Notes that a connection to the member was refused, or has failed in its handshake.
@@ -227,9 +221,10 @@ impl Roster {
 
     /// Updates all states. Returns the members whose connections must be reset.
     pub(super) fn tick(&mut self, now: Instant) -> Vec<SocketAddr> {
-        let was_paused = now.since(self.ticked) > self.timing.stall();
+        let elapsed = now.since(self.ticked);
+        let was_paused = elapsed > self.timing.stall();
         self.ticked = now;
-        self.choose_cluster(now);
+        self.choose_cluster(elapsed.min(self.timing.stall()));
         let cluster = self.cluster();
         let responsive = self
             .members
@@ -321,23 +316,45 @@ impl Roster {
         }
     }
 
-    fn choose_cluster(&mut self, now: Instant) {
-        let vote = |member: &Member| {
-            let response = member.response.filter(|response| !response.is_learner)?;
-            let endpoint = match member.origin {
-                Origin::Listed(index) => Some(index),
-                Origin::Learned | Origin::Retired => None,
-            };
-            let (cluster, heard) = (response.cluster, member.heard);
-            Some(Vote {
-                cluster,
-                former_cluster: member.former_cluster.map(|(id, _)| id),
-                endpoint,
-                heard,
-            })
+    fn choose_cluster(&mut self, elapsed: Duration) {
+        let votes = Vec::from_iter(self.votes());
+        let missing_count = |index| {
+            let awaited = self.members.values().filter(|member| {
+                member.origin == Origin::Listed(index)
+                    && !member.has_failed
+                    && member.response.is_none_or(|response| response.lacks_leader)
+            });
+            let serves = votes
+                .iter()
+                .any(|vote| vote.serves && vote.endpoint == Some(index));
+            awaited.count().max(usize::from(!serves))
         };
-        let votes: Vec<Vote> = self.members.values().filter_map(vote).collect();
-        self.cluster.update(&votes, now);
+        let missing_count = || (0..self.endpoint_count).map(missing_count).sum();
+        self.cluster.update(&votes, missing_count, elapsed);
+    }
+
+    fn votes(&self) -> impl Iterator<Item = Vote> {
+        self.members.iter().filter_map(|(address, member)| {
+            let response = member.response.filter(|response| !response.is_learner)?;
+            Some(Vote {
+                address: *address,
+                endpoint: match member.origin {
+                    Origin::Listed(index) => Some(index),
+                    Origin::Learned | Origin::Retired => None,
+                },
+                cluster: response.cluster,
+                member: response.member,
+                serves: self.has_leader(member),
+            })
+        })
+    }
+
+    /// Returns whether the member has reported a leader, and has shown life within the longest patience.
+    fn has_leader(&self, member: &Member) -> bool {
+        self.ticked < member.heard + self.timing.patience_max()
+            && member
+                .response
+                .is_some_and(|response| !response.lacks_leader)
     }
 }
 

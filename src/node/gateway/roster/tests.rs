@@ -296,7 +296,7 @@ fn unfit_members() {
     }
 }
 
-/// Goal: a tie chooses no cluster, a majority overrules fewer endpoints, and the flag overrules all.
+/// Goal: a tie chooses no cluster, a majority does not overrule a cluster that serves, and the flag overrules all.
 #[test]
 fn choice_of_cluster() {
     let check = |silent: &[usize], flag, expected: [Option<u16>; 2]| {
@@ -308,20 +308,22 @@ fn choice_of_cluster() {
         }
     };
     check(&[2], None, [None, Some(1)]);
-    check(&[1, 2], None, [Some(0), Some(1)]);
+    check(&[1, 2], None, [Some(0), Some(0)]);
     check(&[1, 2], Some(OWN), [None, Some(1)]);
     check(&[], Some(OTHER), [Some(0), Some(0)]);
 }
 
-/// Goal: a restored cluster replaces the old cluster only when that is gone.
+/// Goal: a restored cluster replaces the old cluster only when that has lost its leader for long.
 #[test]
 fn restored_cluster() {
     with_healthy_cluster(|world| {
         (0..2).for_each(|index| world.responses[index].cluster = OTHER);
         world.expect(6_000, &[0, 1]);
         assert_eq!(world.chosen(), Some(2));
-        world.silence(2, 60_000);
-        world.run(6_000);
+        world.responses[2].lacks_leader = true;
+        world.run(9_000);
+        assert_eq!(world.chosen(), Some(2));
+        world.run(2_000);
         assert_eq!(world.chosen(), Some(0));
     });
 }
@@ -345,23 +347,67 @@ fn changed_credentials() {
 #[test]
 fn forced_new_cluster() {
     with_healthy_cluster(|world| {
-        (1..3).for_each(|index| world.silence(index, 10_000));
+        (1..3).for_each(|index| world.silence(index, 20_000));
         world.responses[0].cluster = OTHER;
         for chosen in [None, Some(0), Some(0)] {
-            world.run(4_000);
+            world.run(8_000);
             assert_eq!(world.chosen(), chosen);
         }
     });
 }
 
-/// Goal: members that are only advertised do not keep the gateway at their cluster.
+/// Goal: if all endpoints lead to a new cluster, the gateway follows them only when its own cluster has stopped.
 #[test]
-fn listed_endpoints_decide() {
+fn moved_endpoints() {
     with_healthy_cluster(|world| {
         world.roster.set(address(2), Origin::Learned);
         (0..2).for_each(|index| world.responses[index].cluster = OTHER);
-        world.run(500);
+        world.expect(15_000, &[0, 1]);
+        world.silence(2, 60_000);
+        world.run(13_000);
         assert_eq!(world.roster.cluster(), Some(OTHER));
+    });
+}
+
+/// Goal: a member with two addresses counts once, and each member behind a common name counts.
+#[test]
+fn members_are_counted() {
+    for (members, endpoints, expected) in
+        [([1, 2, 2], [0, 1, 2], None), ([1, 2, 3], [0; 3], Some(OWN))]
+    {
+        let mut world = World::new(0, [OTHER, OWN, OWN], None);
+        for (index, response) in world.responses.iter_mut().enumerate() {
+            response.member = members[index];
+            world
+                .roster
+                .set(address(index), Origin::Listed(endpoints[index]));
+        }
+        world.run(3_000);
+        assert_eq!(world.roster.cluster(), expected);
+    }
+}
+
+/// Goal: a cluster without a leader serves serializable reads, but does not bind the gateway.
+#[test]
+fn start_without_a_leader() {
+    let mut world = World::new(0, [OTHER, OTHER, OWN], None);
+    (0..2).for_each(|index| world.responses[index].lacks_leader = true);
+    world.silence(2, 3_500);
+    for chosen in [0, 2] {
+        world.run(3_000);
+        assert_eq!(world.chosen(), Some(chosen));
+    }
+}
+
+/// Goal: a pause of the gateway does not count as an absence of its cluster.
+#[test]
+fn pause_changes_no_cluster() {
+    with_healthy_cluster(|world| {
+        world.responses[0].cluster = OTHER;
+        world.run(3_000);
+        world.now_ms += 60_000;
+        (1..3).for_each(|index| world.silence(index, 500));
+        world.expect(3_000, &[0]);
     });
 }
 
@@ -381,9 +427,9 @@ fn tie_ends() {
 fn reused_address() {
     with_healthy_cluster(|world| {
         world.responses[0].cluster = OTHER;
-        world.run(6_000);
+        world.run(11_000);
         (1..3).for_each(|index| world.silence(index, 60_000));
-        world.run(10_000);
+        world.run(20_000);
         assert_eq!(world.chosen(), None);
     });
 }

@@ -362,6 +362,11 @@ func (m *Member) Kill(t testing.TB) {
 	<-m.process.exited
 }
 
+// AddFlags extends the command line of later starts.
+func (m *Member) AddFlags(flags ...string) {
+	m.process.arguments = append(m.process.arguments, flags...)
+}
+
 // Restart starts a killed member on its data, and waits until it serves.
 func (m *Member) Restart(t testing.TB) {
 	t.Helper()

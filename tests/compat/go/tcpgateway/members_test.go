@@ -54,6 +54,7 @@ func TestChoiceOfMembers(t *testing.T) {
 			_, err := admin.MemberPromote(patient(t), added.Member.ID)
 			return err
 		})
+		anonymous.AwaitSum(2, "member_state", "serving")
 		voting := member.StartGateway(t, member.Subject(t), all)
 		for _, g := range []*member.Gateway{anonymous, voting, following} {
 			g.AwaitSum(1, "member_state", learner.Address, "serving")
