@@ -3,6 +3,8 @@
 //! A reset fails the writes in flight. So it needs a *witness*: another member that has served while this member did not.
 
 mod cluster;
+#[cfg(test)]
+mod life_tests;
 mod patience;
 #[cfg(test)]
 mod tests;
