@@ -141,7 +141,10 @@ impl Schedule {
 
     fn probe(&self, kept: &mut Option<Session>) -> Result<Response, ClientError> {
         // The member may have closed an idle connection, so only the error of a new session counts.
-        if let Some(session) = kept.as_mut().filter(|session| !session.has_expired()) {
+        if let Some(session) = kept
+            .as_mut()
+            .filter(|session| !session.has_expired(&self.target))
+        {
             let outcome = session.probe(&self.target);
             if outcome.as_ref().err().is_none_or(is_overload) {
                 return outcome;

@@ -44,10 +44,11 @@ pub(super) struct Target {
 
 pub(super) enum Session {
     Calls(Box<Calls>),
-    /// The gateway has no certificate that the member accepts. Shows only that its process runs.
+    /// The member accepts no connection of the gateway. Shows only that its process runs.
     Knocks {
         time_max: Duration,
         until: Instant,
+        fails_handshakes: bool,
     },
 }
 
@@ -126,18 +127,25 @@ impl Target {
             );
         }
         let reason = if greeting.wants_certificate && files.own.is_none() {
-            "the member requires a client certificate".to_owned()
+            Some("the member requires a client certificate".to_owned())
         } else {
             // The files may have been renewed.
             match load_tls(files).and_then(|tls| self.connect(Some(tls))) {
-                Err(error) if !is_timeout(&error) && !is_absent(&error) => error.to_string(),
+                Err(error) if is_hang_up(&error) => None,
+                Err(error) if !is_timeout(&error) && !is_absent(&error) => Some(error.to_string()),
                 outcome => return outcome,
             }
         };
-        self.warn(
-            "probes detect only silence, and not a learner, another cluster or a lost quorum",
-            &format!("{reason}; check --trusted-ca-file, --cert and --key"),
-        );
+        match &reason {
+            Some(reason) => self.warn(
+                "probes detect only silence, and not a learner, another cluster, a lost quorum or a stalled member",
+                &format!("{reason}; check --trusted-ca-file, --cert and --key"),
+            ),
+            None => self.warn(
+                "the member closes new connections, so probes detect only silence",
+                "unless it is shutting down, see its log for the reason",
+            ),
+        }
         // A first failure may be a restart of the member.
         let delay = match self.had_calls.load(Ordering::Relaxed) {
             true => REFRESH_INTERVAL.min(self.settings.retry_delay),
@@ -146,6 +154,7 @@ impl Target {
         Ok(Session::Knocks {
             time_max: self.settings.timing().probe_interval(),
             until: now() + delay,
+            fails_handshakes: reason.is_none(),
         })
     }
 
@@ -179,8 +188,9 @@ impl Target {
 }
 
 impl Session {
-    pub(super) fn has_expired(&self) -> bool {
-        matches!(self, Session::Knocks { until, .. } if now() >= *until)
+    /// Returns whether a better probe is worth a try: after a delay, or because the other thread has succeeded.
+    pub(super) fn has_expired(&self, target: &Target) -> bool {
+        matches!(self, Session::Knocks { until, .. } if now() >= *until || target.had_calls.load(Ordering::Relaxed))
     }
 
     /// Reads an idle connection without waiting. Returns whether the member has ended it, or wants to.
@@ -193,9 +203,13 @@ impl Session {
 
     /// After an error other than an overload, the session must not be used again.
     pub(super) fn probe(&mut self, target: &Target) -> Result<Response, ClientError> {
-        let time_max = match self {
+        let (time_max, fails_handshakes) = match self {
             Session::Calls(calls) => return calls.probe(target),
-            Session::Knocks { time_max, .. } => time_max,
+            Session::Knocks {
+                time_max,
+                fails_handshakes,
+                ..
+            } => (time_max, *fails_handshakes),
         };
         // TCP would wait a second after a lost SYN.
         let due = target.deadline();
@@ -209,7 +223,10 @@ impl Session {
                         .timing()
                         .probe_interval()
                         .max(2 * now().since(begun));
-                    return outcome.map(|()| Response::default());
+                    return outcome.map(|()| Response {
+                        fails_handshakes,
+                        ..Response::default()
+                    });
                 }
             }
         }
@@ -250,7 +267,7 @@ impl Calls {
                 {
                     self.anonymous_until = now() + target.settings.retry_delay;
                     target.warn(
-                        "cannot follow changes of membership",
+                        "cannot follow changes of membership, or detect a stalled member",
                         &format!(
                             "{error}; list all members in --endpoints, or set a --cert that may call Status"
                         ),
@@ -282,8 +299,10 @@ impl Calls {
             member: header.member_id,
             term: status.raft_term,
             commit_index: status.raft_index,
+            applied_index: status.raft_applied_index,
             is_learner: status.is_learner,
             lacks_leader: status.leader == 0,
+            fails_handshakes: false,
         })
     }
 
@@ -329,4 +348,15 @@ pub(super) fn is_absent(error: &ClientError) -> bool {
     use io::ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable, TimedOut};
     matches!(error, ClientError::Io(error)
         if [ConnectionRefused, HostUnreachable, NetworkUnreachable, TimedOut].contains(&error.kind()))
+}
+
+/// Returns whether the member has ended the connection without a TLS alert.
+fn is_hang_up(error: &ClientError) -> bool {
+    use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+    match error {
+        ClientError::Io(error) => {
+            [BrokenPipe, ConnectionReset, UnexpectedEof].contains(&error.kind())
+        }
+        error => matches!(error, ClientError::Closed),
+    }
 }

@@ -182,6 +182,10 @@ fn log_change(upstream: &Upstream, member: &Member) {
             tracing::info!(%endpoint, "the member is a learner, and gets no connections until its promotion")
         }
         State::NoLeader => tracing::warn!(%endpoint, "the member has no leader"),
+        State::Stalled => {
+            tracing::warn!(%endpoint, "the member is behind, and applies no entries; check its disk and its log")
+        }
+        State::Rejecting => tracing::warn!(%endpoint, "the member closes new connections"),
         State::Suspect | State::Silent => tracing::warn!(%endpoint, "the member does not respond"),
         State::Unreachable => {
             tracing::warn!(%endpoint, "cannot reach the member: {error}; check that it runs, and that this is its client port")

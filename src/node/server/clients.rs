@@ -49,7 +49,7 @@ impl Stream for Box<TlsStream<TcpStream>> {
 }
 
 impl Clients {
-    /// Accepts clients on a socket, for as long as the process lives.
+    /// Accepts clients on a socket, until the future is dropped.
     pub(super) async fn accept(self: Rc<Self>, listener: ClientListener) {
         let ClientListener {
             socket,

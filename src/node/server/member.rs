@@ -159,13 +159,14 @@ pub(super) async fn core_main(core: Core, part: Part, ready: Ready) {
             .detach();
         }
     }
+    let mut accepting = Vec::new();
     for listener in listeners {
         let (shared, connections) = (Arc::clone(&shared), Rc::clone(&connections));
         let accept = async move {
             shared.starting.wait().await;
             connections.accept(listener).await;
         };
-        spawn_local(Queue::Connections, accept).detach();
+        accepting.push(spawn_local(Queue::Connections, accept));
     }
     let mail = receive_mail(mail, Rc::clone(&router), Arc::clone(&core.stats));
     spawn_local(Queue::Shard, mail).detach();
@@ -195,6 +196,10 @@ pub(super) async fn core_main(core: Core, part: Part, ready: Ready) {
     }
     // First, so that clients find a leader when they are sent elsewhere.
     join_all(own.iter().map(hand_over)).await;
+    // Closes the listeners. A proxy can take a refused connection to another member, but not an accepted one.
+    for task in accepting {
+        task.cancel().await;
+    }
     shared.handing_over.complete_and_wait().await;
     drain_edge(&edge).await;
     shared.draining.complete_and_wait().await;

@@ -15,6 +15,8 @@ const HOST_COUNT: usize = 3;
 #[derive(Clone, Copy, Debug)]
 enum Event {
     Stop,
+    /// The disk is full until the host returns or is installed again.
+    FillDisk,
     /// The host boots with its data, which may be of a former cluster.
     Return,
     ReturnAll,
@@ -35,6 +37,7 @@ struct Host {
     address: SocketAddr,
     response: Response,
     is_up: bool,
+    is_full: bool,
     /// Whether the running gateway has seen the host as a member of the application's cluster.
     is_known: bool,
 }
@@ -59,6 +62,7 @@ fn clients_follow_their_cluster() {
     use Event::*;
     let events = [
         Stop,
+        FillDisk,
         Return,
         ReturnAll,
         Recover,
@@ -103,6 +107,7 @@ impl Life {
             address: ([10, 0, 0, index as u8], 1).into(),
             response: Response::default(),
             is_up: false,
+            is_full: false,
             is_known: false,
         });
         let mut life = Life {
@@ -127,8 +132,9 @@ impl Life {
         let (size, serving_count) = (self.sizes[&self.current], self.serving_count(self.current));
         match event {
             Event::Stop => self.hosts[index].is_up = false,
-            Event::Return => self.hosts[index].is_up = true,
-            Event::ReturnAll => self.hosts.iter_mut().for_each(|host| host.is_up = true),
+            Event::FillDisk => self.hosts[index].is_full = true,
+            Event::Return => self.hosts[index].boot(),
+            Event::ReturnAll => self.hosts.iter_mut().for_each(Host::boot),
             Event::Recover if is_own => {
                 others
                     .iter()
@@ -168,10 +174,11 @@ impl Life {
 
     fn install(&mut self, index: usize, cluster: u64) {
         let host = &mut self.hosts[index];
-        host.is_up = true;
+        host.boot();
         host.response = Response {
             cluster,
             member: index as u64 + 1,
+            applied_index: 1,
             lacks_leader: true,
             ..Response::default()
         };
@@ -222,6 +229,9 @@ impl Life {
                 if step == noticed {
                     host.response.lacks_leader = !has_quorum;
                 }
+                if has_quorum && host.is_up && !host.is_full {
+                    host.response.applied_index = self.now.0;
+                }
                 if host.is_up {
                     self.roster
                         .handle_response(host.address, host.response, self.now);
@@ -260,7 +270,11 @@ impl Life {
 }
 
 impl Host {
+    fn boot(&mut self) {
+        (self.is_up, self.is_full) = (true, false);
+    }
+
     fn works_for(&self, cluster: u64) -> bool {
-        self.is_up && self.response.cluster == cluster
+        self.is_up && !self.is_full && self.response.cluster == cluster
     }
 }

@@ -29,8 +29,11 @@ pub(super) struct Response {
     pub(super) member: u64,
     pub(super) term: u64,
     pub(super) commit_index: u64,
+    pub(super) applied_index: u64,
     pub(super) is_learner: bool,
     pub(super) lacks_leader: bool,
+    /// The process runs, but it has closed the probe's new connection without giving a reason.
+    pub(super) fails_handshakes: bool,
 }
 
 /// Reason why an address is probed, in the order of preference.
@@ -52,7 +55,11 @@ pub(super) enum State {
     Silent,
     /// The member has not responded yet, or the last connection to it has failed.
     Unreachable,
+    /// The member closes new connections, while another member accepts them.
+    Rejecting,
     NoLeader,
+    /// The member is behind another member, and applies nothing.
+    Stalled,
     Learner,
     OtherCluster,
     /// It is unknown whether the member belongs to the gateway's cluster.
@@ -68,15 +75,17 @@ impl State {
             State::Silent => "silent",
             State::Unreachable => "unreachable",
             State::NoLeader => "no-leader",
+            State::Rejecting => "rejecting",
+            State::Stalled => "stalled",
             State::Learner => "learner",
             State::OtherCluster => "other-cluster",
             State::Unidentified => "unidentified",
         }
     }
 
-    /// Returns whether the member may get a new connection. Without a leader, it still serves serializable reads.
+    /// Returns whether the member may get a new connection. In each of these states, it serves serializable reads.
     pub(super) fn is_usable(self) -> bool {
-        matches!(self, State::Serving | State::NoLeader)
+        matches!(self, State::Serving | State::NoLeader | State::Stalled)
     }
 }
 
@@ -97,6 +106,8 @@ pub(super) struct Member {
     state_changed: Instant,
     /// Time at which its commit index last rose.
     committed: Instant,
+    /// Time for which it has responded with the same applied index, while another member was ahead.
+    stall: Duration,
     /// No reset happens before this time.
     excused_until: Instant,
 }
@@ -159,6 +170,7 @@ impl Roster {
             reports_leader: false,
             state_changed: never,
             committed: never,
+            stall: Duration::ZERO,
             excused_until: never,
         };
         self.members.entry(address).or_insert_with(new).origin = origin;
@@ -177,6 +189,7 @@ impl Roster {
         if self.members.get(&address).is_some_and(Member::may_witness) {
             self.excuse_common_silence(now);
         }
+        let is_behind = self.is_behind(response);
         let Some(member) = self.members.get_mut(&address) else {
             return;
         };
@@ -190,6 +203,12 @@ impl Roster {
             if response.commit_index > last.commit_index {
                 member.committed = now;
             }
+            member.stall = if is_behind && response.applied_index == last.applied_index {
+                // After a pause, the member needs a moment to catch up.
+                member.stall + now.since(member.responded).min(self.timing.patience_min)
+            } else {
+                Duration::ZERO
+            };
             if !member.has_failed {
                 member.patience.measure(member.responded, now);
             }
@@ -236,8 +255,15 @@ impl Roster {
             .filter_map(|member| member.response)
             .filter(|response| Some(response.cluster) == cluster && !response.lacks_leader);
         let term = led.map(|response| response.term).max().unwrap_or(0);
+        let any_accepts = self.members.values().any(|member| {
+            member.reports_leader && member.judge(cluster, term, now) == State::Serving
+        });
         for member in self.members.values_mut() {
-            let state = member.judge(cluster, term, now);
+            let state = match member.judge(cluster, term, now) {
+                // All members may reject only the gateway's own certificate.
+                State::Rejecting if !any_accepts => State::Serving,
+                state => state,
+            };
             if state != member.state {
                 (member.state, member.state_changed) = (state, now);
             }
@@ -274,10 +300,21 @@ impl Roster {
             .filter(|member| member.state == State::Serving)
     }
 
+    fn is_behind(&self, own: Response) -> bool {
+        let led = self
+            .members
+            .values()
+            .filter(|member| self.has_leader(member));
+        led.filter_map(|member| member.response).any(|other| {
+            other.cluster == own.cluster && (1..other.applied_index).contains(&own.applied_index)
+        })
+    }
+
     fn has_failed_beside(&self, member: &Member, witness: &Member, now: Instant) -> bool {
         let patience = member.patience.span();
         match member.state {
-            State::Serving | State::Suspect | State::Unidentified => false,
+            State::Serving | State::Suspect | State::Rejecting | State::Unidentified => false,
+            State::Stalled => witness.applied_index() > member.applied_index(),
             State::Learner | State::OtherCluster => true,
             State::Silent | State::Unreachable => {
                 now >= member.heard + patience && witness.responded >= member.witnessed_from()
@@ -381,6 +418,10 @@ impl Member {
             State::Suspect
         } else if response.lacks_leader || (1..term).contains(&response.term) {
             State::NoLeader
+        } else if self.stall >= self.patience.long_span() {
+            State::Stalled
+        } else if response.fails_handshakes {
+            State::Rejecting
         } else {
             State::Serving
         }
@@ -400,6 +441,10 @@ impl Member {
     /// Returns the time from which a response of another member shows that only this member is silent.
     fn witnessed_from(&self) -> Instant {
         self.heard + self.patience.span() * 3 / 4
+    }
+
+    fn applied_index(&self) -> u64 {
+        self.response.map_or(0, |response| response.applied_index)
     }
 
     fn term(&self) -> u64 {

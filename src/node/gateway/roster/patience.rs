@@ -8,6 +8,8 @@ use kontiki_engine::base::Instant;
 const PERIOD: Duration = Duration::from_secs(30);
 /// Ratio of the patience to the longest recent gap.
 const MARGIN: u32 = 3;
+/// Added to the patience where a reset would cost more than a pause of a few seconds.
+const GRACE: Duration = Duration::from_secs(3);
 
 /// Times that follow from `--min-patience`.
 #[derive(Clone, Copy, Debug)]
@@ -53,6 +55,10 @@ impl Patience {
     pub(crate) fn span(&self) -> Duration {
         let gap = self.gaps[0].max(self.gaps[1]);
         (gap * MARGIN).clamp(self.timing.patience_min, self.timing.patience_max())
+    }
+
+    pub(super) fn long_span(&self) -> Duration {
+        self.span() + GRACE
     }
 
     /// Takes the times of two successive responses.

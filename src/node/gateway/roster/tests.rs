@@ -433,3 +433,41 @@ fn reused_address() {
         assert_eq!(world.chosen(), None);
     });
 }
+
+/// Goal: a member loses its clients only if it is behind and applies nothing, and it serves again once it applies.
+#[test]
+fn stalled_member() {
+    let mut world = World::new(0, [OWN; 3], None);
+    let mut check = |indexes: [u64; 3], span_ms, reset: &[u16]| {
+        for (response, index) in world.responses.iter_mut().zip(indexes) {
+            response.applied_index = index;
+        }
+        world.expect(span_ms, reset);
+        world.chosen()
+    };
+    // Idle, and one probe sees no index.
+    assert_eq!(check([5, 5, 0], 5_000, &[]), Some(0));
+    // Ever further behind, in batches.
+    for index in 5..9 {
+        assert_eq!(check([index, 100 * index, 0], 3_000, &[]), Some(0));
+    }
+    assert_eq!(check([8, 800, 0], 1_000, &[0]), Some(1));
+    world.responses[0].applied_index += 1;
+    world.run(200);
+    assert_eq!(world.chosen(), Some(0));
+}
+
+/// Goal: a member whose handshakes fail keeps its connections. It gets new ones only if all handshakes fail.
+#[test]
+fn failed_handshakes() {
+    with_healthy_cluster(|world| {
+        for (index, chosen) in [1, 2, 0].into_iter().enumerate() {
+            world.responses[index] = Response {
+                fails_handshakes: true,
+                ..Response::default()
+            };
+            world.expect(1_000, &[]);
+            assert_eq!(world.chosen(), Some(chosen));
+        }
+    });
+}
