@@ -56,11 +56,28 @@ async fn proxy(client: &TcpStream, gateway: &Gateway) {
     keep_alive(&member);
     let (entry, mut copier) = (upstream.connections.enter(), Copier::new(client, &member));
     let reset = async {
-        entry.bell.wait().await;
+        entry.link.bell.wait().await;
         upstream.reset_count.update(|count| count + 1);
         true
     };
-    let copy = poll_fn(|cx| copier.poll(cx, &mut gateway.buffer.borrow_mut(), &upstream.heard));
+    let (activity, timing) = (&entry.link.activity, gateway.settings.timing());
+    let on_request = || {
+        activity
+            .borrow_mut()
+            .handle_request(timing, upstream.heard.get(), now())
+    };
+    let on_response = || {
+        upstream.heard.set(now());
+        activity.borrow_mut().handle_response();
+    };
+    let copy = poll_fn(|cx| {
+        copier.poll(
+            cx,
+            &mut gateway.buffer.borrow_mut(),
+            on_request,
+            on_response,
+        )
+    });
     if or(reset, async {
         copy.await;
         false
@@ -94,7 +111,7 @@ async fn find_member(gateway: &Gateway) -> (Rc<Upstream>, TcpStream) {
     let held = gateway.held.enter();
     loop {
         let Some(upstream) = gateway.choose() else {
-            held.bell.wait().await;
+            held.link.bell.wait().await;
             continue;
         };
         if let Some(member) = connect(gateway, &upstream, &held).await {
@@ -120,7 +137,7 @@ async fn connect(gateway: &Gateway, upstream: &Upstream, held: &Entry) -> Option
     }
     let failed = async {
         while is_usable() {
-            held.bell.wait().await;
+            held.link.bell.wait().await;
         }
         None
     };
@@ -133,7 +150,7 @@ async fn connect(gateway: &Gateway, upstream: &Upstream, held: &Entry) -> Option
         }
     };
     while is_usable() && !is_fresh() {
-        held.bell.wait().await;
+        held.link.bell.wait().await;
     }
     is_usable().then_some(member)
 }

@@ -3,16 +3,13 @@
 //! All connections read into one buffer. Only bytes that the receiver's socket does not take are kept, and the sender is
 //! not read until they have left.
 
-use std::cell::Cell;
 use std::io;
 use std::net::Shutdown;
 use std::task::{Context, Poll, ready};
 
-use kontiki_engine::base::Instant;
 use rustix::net::{SendFlags, send};
 
 use super::limits::READS_PER_TURN_MAX;
-use crate::client::now;
 use crate::io::net::TcpStream;
 
 pub(super) struct Copier<'a> {
@@ -47,15 +44,16 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// Is ready at the end of the connection. Sets `heard` whenever the member has sent bytes.
+    /// Is ready at the end of the connection. Reports each read from the client and from the member.
     pub(super) fn poll(
         &mut self,
         cx: &mut Context<'_>,
         buffer: &mut Vec<u8>,
-        heard: &Cell<Instant>,
+        on_request: impl Fn(),
+        on_response: impl Fn(),
     ) -> Poll<()> {
         if let Some(requests) = &mut self.requests
-            && let Poll::Ready(end) = requests.poll(cx, buffer, || {})
+            && let Poll::Ready(end) = requests.poll(cx, buffer, on_request)
         {
             match end {
                 End::SenderFailed => return Poll::Ready(()),
@@ -65,9 +63,7 @@ impl<'a> Copier<'a> {
             }
             self.requests = None;
         }
-        self.responses
-            .poll(cx, buffer, || heard.set(now()))
-            .map(drop)
+        self.responses.poll(cx, buffer, on_response).map(drop)
     }
 }
 

@@ -12,7 +12,7 @@ use slab::Slab;
 use super::Settings;
 use super::limits::BUFFER_BYTES;
 use super::probe::{Advertised, Prober};
-use super::roster::{Roster, State};
+use super::roster::{Activity, Roster, State};
 use crate::client::now;
 use crate::io::doorbell::Doorbell;
 use crate::io::random::random_u64;
@@ -99,21 +99,28 @@ impl Upstream {
 
 /// Set of connections that are woken together.
 #[derive(Clone, Default)]
-pub(super) struct Connections(Rc<RefCell<Slab<Rc<Doorbell>>>>);
+pub(super) struct Connections(Rc<RefCell<Slab<Rc<Link>>>>);
+
+/// State that a connection shares with the supervisor.
+#[derive(Default)]
+pub(super) struct Link {
+    pub(super) bell: Doorbell,
+    pub(super) activity: RefCell<Activity>,
+}
 
 /// Place of a connection in a set, until it is dropped.
 pub(super) struct Entry {
-    pub(super) bell: Rc<Doorbell>,
+    pub(super) link: Rc<Link>,
     set: Connections,
     key: usize,
 }
 
 impl Connections {
     pub(super) fn enter(&self) -> Entry {
-        let bell = Rc::default();
-        let key = self.0.borrow_mut().insert(Rc::clone(&bell));
+        let link = Rc::default();
+        let key = self.0.borrow_mut().insert(Rc::clone(&link));
         Entry {
-            bell,
+            link,
             set: self.clone(),
             key,
         }
@@ -124,11 +131,19 @@ impl Connections {
     }
 
     pub(super) fn ring(&self) {
-        let bells = self.0.borrow();
-        bells
-            .iter()
-            .take(bells.len())
-            .for_each(|(_, bell)| bell.ring());
+        self.ring_if(|_| true);
+    }
+
+    /// Returns the number of connections that it has woken.
+    pub(super) fn ring_if(&self, is_due: impl Fn(Activity) -> bool) -> usize {
+        let (links, mut count) = (self.0.borrow(), 0);
+        for (_, link) in links.iter().take(links.len()) {
+            if is_due(*link.activity.borrow()) {
+                link.bell.ring();
+                count += 1;
+            }
+        }
+        count
     }
 }
 

@@ -154,8 +154,13 @@ fn tick(gateway: &Gateway, now: Instant) {
         if roster.cluster().is_some() || member.state != State::Unidentified {
             log_change(upstream, member);
         }
-        let connections = upstream.connections.count();
-        if connections > 0 && lost.contains(address) {
+        if !lost.contains(address) {
+            continue;
+        }
+        let connections = upstream
+            .connections
+            .ring_if(|activity| roster.resets(member, activity));
+        if connections > 0 {
             tracing::warn!(
                 endpoint = %address,
                 state = member.state.name(),
@@ -163,7 +168,6 @@ fn tick(gateway: &Gateway, now: Instant) {
                 connections,
                 "resetting the member's connections, because another member serves"
             );
-            upstream.connections.ring();
         }
     }
 }

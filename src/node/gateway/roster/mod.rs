@@ -2,6 +2,7 @@
 //!
 //! A reset fails the writes in flight. So it needs a *witness*: another member that has served while this member did not.
 
+mod activity;
 mod cluster;
 #[cfg(test)]
 mod life_tests;
@@ -15,6 +16,7 @@ use std::time::Duration;
 
 use kontiki_engine::base::Instant;
 
+pub(super) use self::activity::Activity;
 use self::cluster::{Choice, Vote};
 use self::patience::Patience;
 pub(super) use self::patience::Timing;
@@ -240,7 +242,7 @@ impl Roster {
         self.timing.probe_interval() / if has_suspect { 8 } else { 1 }
     }
 
-    /// Updates all states. Returns the members whose connections must be reset.
+    /// Updates all states. Returns the members that have failed beside a witness; see [`Roster::resets`].
     pub(super) fn tick(&mut self, now: Instant) -> Vec<SocketAddr> {
         let elapsed = now.since(self.ticked);
         let was_paused = elapsed > self.timing.stall();
@@ -279,6 +281,16 @@ impl Roster {
         };
         let lost = self.members.iter().filter(|(_, member)| is_lost(member));
         lost.map(|(address, _)| *address).collect()
+    }
+
+    /// Returns whether a connection of a failed member must be reset now. An idle client loses nothing by a short
+    /// silence, but a reset may end its watches.
+    pub(super) fn resets(&self, member: &Member, activity: Activity) -> bool {
+        !matches!(member.state, State::Silent | State::Unreachable)
+            || self.ticked >= member.heard + member.patience.long_span()
+            || activity
+                .waits_since(self.timing, member.heard)
+                .is_some_and(|since| self.ticked >= since + member.patience.span())
     }
 
     /// Returns the member for a new connection. Among equals, that is the member with the lowest `load`.

@@ -27,6 +27,11 @@ impl Timing {
         self.patience_min / 4
     }
 
+    /// Returns the time after its last bytes at which a client no longer counts as busy.
+    pub(super) fn request_gap(self) -> Duration {
+        self.patience_min / 2
+    }
+
     /// Returns the time between two ticks that counts as a pause of the gateway.
     pub(super) fn stall(self) -> Duration {
         self.patience_min / 2

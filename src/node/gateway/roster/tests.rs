@@ -471,3 +471,32 @@ fn failed_handshakes() {
         }
     });
 }
+
+/// Goal: a connection of a silent member is reset soon only if its client waits. The silence begins at 2,000 ms.
+#[test]
+fn patience_of_connections() {
+    let reset_ms = |requests_ms: &[u64], responses_ms: &[u64]| {
+        let (mut world, mut activity) = (World::new(0, [OWN; 3], None), Activity::default());
+        (0..1_000).find_map(|_| {
+            let is_lost = world.run(STEP_MS) == [0];
+            if world.now_ms == 2_000 {
+                world.roster.handle_traffic(address(0), world.now());
+                world.silence(0, 60_000);
+            }
+            let member = &world.roster.members[&address(0)];
+            if requests_ms.contains(&world.now_ms) {
+                activity.handle_request(world.roster.timing, member.heard, world.now());
+            }
+            if responses_ms.contains(&world.now_ms) {
+                activity.handle_response();
+            }
+            (is_lost && world.roster.resets(member, activity)).then_some(world.now_ms)
+        })
+    };
+    assert_eq!(reset_ms(&[1_990], &[2_000]), Some(5_400), "answered");
+    assert_eq!(reset_ms(&[1_000], &[]), Some(5_400), "needs no response");
+    assert_eq!(reset_ms(&[1_990], &[]), Some(2_400), "in flight");
+    assert_eq!(reset_ms(&[1_000, 3_000, 3_300], &[]), Some(3_400), "later");
+    let steady = [1_500, 1_650, 1_800, 1_950];
+    assert_eq!(reset_ms(&steady, &steady), Some(2_400), "busy");
+}

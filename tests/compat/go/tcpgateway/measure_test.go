@@ -16,6 +16,7 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/client/v3/concurrency"
 
 	"kontiki/tests/member"
 )
@@ -205,5 +206,64 @@ func TestMeasureCosts(t *testing.T) {
 		before := cpuTime(g)
 		time.Sleep(*round)
 		t.Logf("RESULT idle gateway of %s: %.2f %% of a CPU, %d KiB of heap", g.Kind.Name, 100*float64(cpuTime(g)-before)/float64(*round), heapKiB(g))
+	}
+}
+
+// Goal: shows how many clients a short pause resets, if they only watch and renew a session. Without a session, it resets none.
+func TestMeasureIdleClients(t *testing.T) {
+	const count = 100
+	for _, pause := range []time.Duration{time.Second, 2 * time.Second} {
+		t.Run(pause.String(), func(t *testing.T) {
+			c := newCluster(t, member.Subject(t))
+			number, gateways := c.find("follower"), map[int]*member.Gateway{}
+			for _, ttl := range []int{0, 10, 60} {
+				gateways[ttl] = c.gateway(t, c.endpoints[number:number+1])
+			}
+			// Spreads the renewals over the longest interval.
+			turns := time.Tick(20 * time.Second / count)
+			for range count {
+				<-turns
+				for ttl, g := range gateways {
+					client := connect(t, c.tls, g.Address)
+					client.Watch(t.Context(), "key")
+					if ttl > 0 {
+						member.Must(concurrency.NewSession(client, concurrency.WithTTL(ttl)))
+					}
+				}
+			}
+			time.Sleep(time.Second)
+			thaw := freeze(t, c.members[number])
+			time.Sleep(pause)
+			thaw()
+			time.Sleep(5 * time.Second)
+			for ttl, g := range gateways {
+				resets := g.Sum("resets_total")
+				t.Logf("RESULT pause of %v, TTL %d s: %v resets, %v connections stay", pause, ttl, resets, g.Sum("connections", c.endpoints[number]))
+				if ttl == 0 && resets > 0 {
+					t.Fail()
+				}
+			}
+		})
+	}
+}
+
+// Goal: shows the calls that ten rolling restarts fail, behind the gateway and with all endpoints.
+func TestMeasureRollingRestarts(t *testing.T) {
+	c := newCluster(t, member.Subject(t))
+	g := c.gateway(t, c.endpoints)
+	var behind, direct []*application
+	for range c.members {
+		behind = append(behind, startApplication(t, connect(t, c.tls, g.Address), 10))
+		direct = append(direct, startApplication(t, connect(t, c.tls, c.endpoints...), 10))
+	}
+	for _, m := range slices.Repeat(c.members, 10) {
+		m.Stop(t)
+		m.Restart(t)
+		time.Sleep(time.Second)
+	}
+	with, without := finish(behind...), finish(direct...)
+	t.Logf("RESULT %+v with the gateway, %+v without", with, without)
+	if with.failedPuts+with.failedGets > without.failedPuts+without.failedGets {
+		t.Error("the gateway fails more calls")
 	}
 }
