@@ -5,7 +5,8 @@
 #   changed    the member was not started since its files changed
 #   prepared   the member waits for its first start; guard.sh permits no other start without data
 #   started    a member has run here, so a missing data directory is a loss
-#   served     incarnation of each data directory that has run here, newest last; guard.sh rejects the older ones
+#   served     incarnation of each data directory that has run here, newest last; guard.sh rejects the older ones.
+#              If a line "only INCARNATION" names the newest, guard.sh rejects unlisted data too
 set -eu
 umask 022
 etc=/etc/kontiki
@@ -214,10 +215,20 @@ preflight() {
     kontiki preflight --data-dir $state --seconds 0
 }
 
+# Lets the next start use data that has never run here. guard.sh then records it, and is strict again.
+expect_new_data() {
+    [ -e $etc/served ] || return 0
+    sed '/^only /d' $etc/served >$etc/served.new
+    commit $etc/served
+    sync $etc
+}
+
 # prepare VARIABLES: tells a new member its cluster.
 prepare() {
     put $etc/first-start.env "$1"
+    [ -e $state/data/identity ] || expect_new_data
     touch $etc/prepared
+    sync $etc
 }
 
 start() {
@@ -343,6 +354,7 @@ activate() {
     [ -e $staged/$label ] || fail "$staged is missing"
     set_aside
     put $etc/first-start.env "$1"
+    expect_new_data
     mv -T $staged $state/data
     sync $state
 }

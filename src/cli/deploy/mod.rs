@@ -1,7 +1,8 @@
 //! `kontiki deploy`: makes the hosts of an inventory a cluster, over ssh.
 //!
-//! Keeps no state but certificates. Each run surveys the hosts and the cluster, plans the steps that are missing, and
-//! stops at the first failure. So a second run continues an interrupted one. Only `--delete-data` deletes data.
+//! Keeps no state but certificates, and a mark that the cluster exists. Each run surveys the hosts and the cluster,
+//! plans the steps that are missing, and stops at the first failure. So a second run continues an interrupted one.
+//! Only `--delete-data` deletes data.
 
 mod checks;
 mod differences;
@@ -14,6 +15,7 @@ mod report;
 mod authority;
 mod certificates;
 mod files;
+mod founding;
 mod issue;
 mod rotation;
 
@@ -93,7 +95,7 @@ pub(crate) struct Arguments {
     /// Stop the whole cluster and uninstall it. Its data stays.
     #[arg(long, group = "task")]
     remove: bool,
-    /// Delete the data of retired hosts; with --remove, that of all hosts. Backups stay.
+    /// Delete the data of retired hosts; with --remove, that of all hosts, which permits a new cluster. Backups stay.
     #[arg(long)]
     delete_data: bool,
     /// Time for a member to serve after its start or to catch up, and for the first snapshot of a continuous backup.

@@ -106,9 +106,10 @@ pub(super) struct Plan<'a> {
 type Survey<'a> = [(&'a Host, Facts)];
 
 impl<'a> Plan<'a> {
-    /// Calls `members` only if a cluster exists and is to stay.
+    /// Calls `members` only if a cluster exists and is to stay. `is_founded` is the mark of [`super::founding`].
     pub(super) fn new(
         hosts: &Survey<'a>,
+        is_founded: bool,
         members: impl FnOnce() -> Result<Vec<Member>, ClientError>,
         arguments: &Arguments,
     ) -> Result<Plan<'a>, Error> {
@@ -120,7 +121,7 @@ impl<'a> Plan<'a> {
         } else if let Some((host, _)) = staged(hosts) {
             return Err(Error::Unfinished(host.name.clone()));
         } else if hosts.iter().all(|(_, facts)| !facts.has_data) {
-            plan.bootstrap(hosts)?;
+            plan.bootstrap(hosts, is_founded)?;
         } else {
             match members() {
                 Ok(members) => plan.change(hosts, &members, arguments)?,
@@ -206,10 +207,13 @@ impl<'a> Plan<'a> {
         self.is_partial = true;
     }
 
-    fn bootstrap(&mut self, hosts: &Survey<'a>) -> Result<(), Error> {
-        if hosts
-            .iter()
-            .any(|(host, facts)| host.retired || facts.has_started)
+    fn bootstrap(&mut self, hosts: &Survey<'a>, is_founded: bool) -> Result<(), Error> {
+        // The mark precedes the first start, which may have failed.
+        let awaits_first_start = hosts.iter().all(|(_, facts)| facts.is_prepared);
+        if (is_founded && !awaits_first_start)
+            || hosts
+                .iter()
+                .any(|(host, facts)| host.retired || facts.has_started)
         {
             return Err(Error::AllDataLost);
         }

@@ -9,7 +9,7 @@ use super::recovery::Backup;
 use super::rotation::Stage;
 use super::steps::Deployment;
 use super::survey::{self, Health, State};
-use super::{Arguments, checks};
+use super::{Arguments, checks, founding};
 use crate::terminal::output::say;
 use crate::terminal::progress;
 
@@ -25,6 +25,7 @@ pub(super) fn converge<'a>(
     for _ in 0..ROUNDS_MAX {
         let states = deployment.survey()?;
         survey::print_table(&states);
+        let is_founded = note_founding(deployment, &states, arguments)?;
         if !arguments.remove {
             check_one_cluster(&states, &arguments.rejoin)?;
             review(deployment.inventory, &states)?;
@@ -32,6 +33,7 @@ pub(super) fn converge<'a>(
         }
         let plan = Plan::new(
             &facts_of(&states),
+            is_founded,
             || deployment.cluster.members(),
             arguments,
         );
@@ -40,6 +42,16 @@ pub(super) fn converge<'a>(
         }
         let plan = plan?;
         execute(deployment, &states, &plan, arguments)?;
+        if is_founded && arguments.remove && arguments.delete_data {
+            if arguments.apply {
+                founding::forget(&deployment.certificates.directory)?;
+                say!("The next deployment starts an empty cluster.");
+            } else {
+                say!(
+                    "With --apply, this command permits the next deployment to start an empty cluster."
+                );
+            }
+        }
         if !arguments.apply || arguments.remove {
             return Ok(states);
         }
@@ -53,6 +65,21 @@ pub(super) fn converge<'a>(
     Err(Error::Unstable)
 }
 
+/// Returns whether the cluster is marked as founded. With `--apply`, first adds the mark if a member has run: the
+/// directory may be of an older version, or replace a lost directory.
+fn note_founding(
+    deployment: &Deployment,
+    states: &[State],
+    arguments: &Arguments,
+) -> Result<bool, Error> {
+    let directory = &deployment.certificates.directory;
+    let has_run = |state: &State| state.facts.has_data || state.facts.has_started;
+    if arguments.apply && states.iter().any(has_run) {
+        founding::record(directory)?;
+    }
+    founding::is_recorded(directory)
+}
+
 /// Runs the first round of `--restore` or `--recover`. Returns whether it had steps.
 pub(super) fn replace_cluster(
     deployment: &Deployment,
@@ -62,6 +89,7 @@ pub(super) fn replace_cluster(
         return Err(Error::MigrateFrom);
     }
     let mut states = deployment.survey()?;
+    note_founding(deployment, &states, arguments)?;
     let abandoned = abandon_other_clusters(&mut states, arguments);
     survey::print_table(&states);
     check_reachable(&states)?;

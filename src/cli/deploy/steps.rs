@@ -10,6 +10,7 @@ use super::cluster::{Cluster, member_at};
 use super::error::Error;
 use super::files;
 use super::follower::CREDENTIALS_PATH;
+use super::founding;
 use super::inventory::{Host, Inventory, ROOT_PASSWORD_PATH};
 use super::plan::Step;
 use super::recovery::Backup;
@@ -55,7 +56,11 @@ impl Deployment<'_> {
                 self.inventory.members(),
             ),
             Step::Add => self.add(host),
-            Step::Start => run("start"),
+            Step::Start => {
+                // First, because the member may serve even if this run ends here.
+                founding::record(&self.certificates.directory)?;
+                run("start")
+            }
             Step::Promote => self.cluster.promote(host),
             Step::AwaitMember => self.cluster.await_member(host),
             Step::AwaitAll => self

@@ -72,7 +72,7 @@ fn plan(states: &[&str], flags: &str) -> String {
     let plan = match (&arguments.recover, &arguments.restore) {
         (Some(name), _) => Plan::recover(&hosts, name, members().is_ok()),
         (_, Some(source)) => Plan::restore(&hosts, source.to_str().unwrap().strip_suffix(":/f")),
-        _ => Plan::new(&hosts, members, &arguments),
+        _ => Plan::new(&hosts, states[0].contains("founded"), members, &arguments),
     };
     let plan = match plan {
         Ok(plan) => plan,
@@ -165,6 +165,19 @@ fn losses_need_a_flag() {
     );
     check(&[WELL], "--remove", "a: Uninstall");
     check(&[WELL], "--remove --delete-data", "a: Uninstall DeleteData");
+}
+
+/// Goal: a founded cluster is bootstrapped again only while all hosts still wait for their first start.
+#[test]
+fn reinstalled_hosts_are_not_new() {
+    check(&["founded", ""], "", "AllDataLost");
+    check(&["founded", "prepared"], "", "AllDataLost");
+    check(&["founded prepared started"], "", "AllDataLost");
+    check(
+        &["founded prepared"],
+        "",
+        "a: Install Preflight Bootstrap Start AwaitMember",
+    );
 }
 
 /// Goal: settings of a host win, and the package lies beside the inventory.

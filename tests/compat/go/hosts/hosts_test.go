@@ -176,6 +176,16 @@ func (h *host) lose() {
 	h.t.Cleanup(func() { run(h.t, "ip", "route", "delete", h.address) })
 }
 
+// eraseSystem makes the next boot that of a new system. Only the data disk stays, at unmountedDisk.
+func (h *host) eraseSystem() {
+	h.powerOff()
+	member.Must(0, os.Rename(h.root+mountPoint, h.root+unmountedDisk))
+	for _, path := range []string{"../upper", "../scratch", "installed", "var/log", "var/lib/systemd", mountPoint + "-backups", mountPoint + "-previous"} {
+		member.Must(0, os.RemoveAll(filepath.Join(h.root, path)))
+	}
+	run(h.t, "ssh-keygen", "-R", h.address, "-f", filepath.Dir(h.sshConfig)+"/known")
+}
+
 // try runs a script as root on the host.
 func (h *host) try(script string) (string, error) {
 	return try("ssh", "-F", h.sshConfig, h.address, "$([ $USER = root ] || echo sudo) sh -ec '"+strings.ReplaceAll(script, "'", `'\''`)+"'")

@@ -10,7 +10,7 @@ import (
 	"kontiki/tests/member"
 )
 
-const mountPoint = "/var/lib/kontiki"
+const mountPoint, unmountedDisk = "/var/lib/kontiki", "/var/lib/unmounted"
 
 var (
 	newerLog    = regexp.MustCompile(`use --recover (m\d+)`)
@@ -34,10 +34,19 @@ func (l *life) survive(o outage) {
 	}
 	survivors := l.hosts
 	switch o.loss {
+	case lostSystem:
+		if len(victims) > 0 {
+			l.expectRejection("--apply")
+		}
+		for _, h := range victims {
+			l.returnDisk(h)
+		}
+		l.deploy()
+		l.checkData(l.hosts)
 	case lostMount:
 		for _, h := range victims {
 			// Fails if the member has written beneath the mount.
-			h.run("mv -T /var/lib/unmounted " + mountPoint)
+			h.run("mv -T " + unmountedDisk + " " + mountPoint)
 		}
 		fallthrough
 	case lostPower:
@@ -113,7 +122,10 @@ func (l *life) strike(victims []*host, kind loss) {
 			member.Must(0, os.RemoveAll(h.root+mountPoint))
 			continue
 		case lostMount:
-			member.Must(0, os.Rename(h.root+mountPoint, h.root+"/var/lib/unmounted"))
+			member.Must(0, os.Rename(h.root+mountPoint, h.root+unmountedDisk))
+		case lostSystem:
+			h.eraseSystem()
+			l.backups = slices.DeleteFunc(l.backups, func(b backup) bool { return b.host == h })
 		case lostDisk:
 			member.Must(0, os.RemoveAll(h.root+mountPoint))
 		}

@@ -55,10 +55,11 @@ type outage struct {
 type loss string
 
 const (
-	lostPower loss = "reboot"
-	lostMount loss = "reboot without the mount"
-	lostDisk  loss = "reboot with an empty disk"
-	lostHost  loss = "loss for good"
+	lostPower  loss = "reboot"
+	lostMount  loss = "reboot without the mount"
+	lostDisk   loss = "reboot with an empty disk"
+	lostSystem loss = "new system without the mount"
+	lostHost   loss = "loss for good"
 )
 
 // interruption hits the first command of a step. The operator then repeats that command.
@@ -101,7 +102,7 @@ func drawOutage(random *rand.Rand, size int) outage {
 	return outage{
 		cutCount:   model.OneOf(random, 0, 1, 1, minority),
 		cutsLeader: random.IntN(3) > 0,
-		loss:       model.OneOf(random, lostPower, lostMount, lostDisk, lostDisk, lostHost, lostHost),
+		loss:       model.OneOf(random, lostPower, lostMount, lostSystem, lostDisk, lostDisk, lostHost, lostHost),
 		lossCount:  model.OneOf(random, random.IntN(size), minority, minority+1, minority+1, size),
 		sparesCut:  random.IntN(3) > 0,
 		losesState: random.IntN(6) == 0,

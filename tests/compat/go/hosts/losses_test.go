@@ -4,6 +4,7 @@ package hosts
 
 import (
 	"fmt"
+	"os"
 	"strings"
 	"testing"
 
@@ -125,7 +126,7 @@ func TestOperationsAfterACutLink(t *testing.T) {
 	s.holds([]string{"kept"}, old, next)
 }
 
-// TestLateMount: the old disk does not undo a restore, unless the operator asks for that. A manual restore still starts.
+// TestLateMount: the old disk does not undo a restore, unless the operator asks for that. The same holds for a manual restore.
 func TestLateMount(t *testing.T) {
 	s := newSite(t, bootHosts(t, 1))
 	h, printed := s.hosts[0], s.once()
@@ -147,6 +148,67 @@ func TestLateMount(t *testing.T) {
 	h.run(stop + mount + "; rm /etc/kontiki/served" + start)
 	s.holds([]string{"old"}, h)
 	h.run(stop + "cd /var/lib/kontiki; rm -r data; kontiki restore /root/saved --data-dir data --name m0 " +
-		"--initial-advertise-peer-urls https://" + h.address + ":2380; chown -R kontiki: data" + start)
+		"--initial-advertise-peer-urls https://" + h.address + ":2380; chown -R kontiki: data; ! systemctl start kontiki")
+	h.await("journalctl | grep 'has unknown data'")
+	h.run(stop + "rm /etc/kontiki/served" + start)
 	s.holds(nil, h)
+}
+
+// returnDisk prepares a reinstalled host for a deployment, as the manual says. It fails if a member has written beneath the mount.
+func (s *site) returnDisk(h *host) {
+	run(s.t, "cp", s.pki("ca.crt"), h.root+"/root")
+	h.run("mv -T " + unmountedDisk + " " + mountPoint + "; mkdir /etc/kontiki; cp /root/ca.crt /etc/kontiki")
+}
+
+// TestReinstalledHost: a new system with an unmounted disk gets an empty cluster only on request. The disk then cannot hide
+// the writes of that cluster.
+func TestReinstalledHost(t *testing.T) {
+	s := newSite(t, bootHosts(t, 1))
+	h := s.hosts[0]
+	reinstall := func() {
+		h.eraseSystem()
+		h.powerOn()
+		awaitBoot(s.hosts)
+		s.fails("mount the disks")
+		h.run("test ! -e /etc/kontiki; test ! -e " + mountPoint)
+	}
+	s.interrupt("wait until it serves")
+	s.put(h, "old")
+	reinstall()
+	s.returnDisk(h)
+	s.apply()
+	s.holds([]string{"old"}, h)
+
+	// The directory of an older version lacks the mark, and gets it from a run without steps.
+	member.Must(0, os.Remove(s.pki("founded")))
+	s.apply()
+	reinstall()
+	contains(t, member.Must(s.try("--remove", "--delete-data")), "start an empty cluster")
+	s.apply("--remove")
+	s.fails("mount the disks")
+	s.apply("--remove", "--delete-data")
+	s.apply()
+	s.put(h, "new")
+
+	const stop, start = "systemctl stop kontiki; ", "; systemctl restart kontiki"
+	const mount, unmount = "mount --bind " + unmountedDisk + " " + mountPoint, "umount " + mountPoint
+	h.run(stop + mount + "; ! systemctl start kontiki")
+	h.await("journalctl | grep 'has unknown data'")
+	s.fails("m0 failed")
+	_, err := s.try("--status")
+	contains(t, fmt.Sprint(err), "m0 is not healthy")
+	// A corrupt identity is not other data.
+	h.run(stop + unmount + `; sed -i 's/"incarnation":"/&0/' /var/lib/kontiki/data/identity` + start)
+	s.holds([]string{"new"}, h)
+
+	// While the new data of a restore cannot be recorded, the member still restarts.
+	member.Must(s.shell(s.once(), "kontiki backup saved"))
+	const failedRecord = "/run/systemd/system/kontiki.service.d/full.conf"
+	h.run("mkdir $(dirname " + failedRecord + "); printf '[Service]\\nExecStartPre=+mkdir -p /etc/kontiki/served.new' >" + failedRecord)
+	s.once("--restore", s.directory+"/saved")
+	h.run("rm -d /etc/kontiki/served.new " + failedRecord + "; systemctl daemon-reload" + start)
+	s.holds([]string{"new"}, h)
+	h.run(stop + mount + "; ! systemctl start kontiki")
+	h.run(stop + "rm /etc/kontiki/served" + start)
+	s.holds([]string{"old"}, h)
 }

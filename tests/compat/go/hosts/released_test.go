@@ -55,6 +55,13 @@ func TestReleasedHostFiles(t *testing.T) {
 
 	h.run("systemctl stop kontiki; cd /var/lib/kontiki; mv data newer; mv data-until-* data; ! systemctl start kontiki")
 	h.await("journalctl | grep 'has superseded data'")
+
+	// The deployment has added the protection against unknown data and a reinstalled system.
+	h.run(`systemctl stop kontiki; sed -i 's/"incarnation":"/&0/' /var/lib/kontiki/data/identity*; ! systemctl start kontiki`)
+	h.await("journalctl | grep 'has unknown data'")
+	h.run("systemctl stop kontiki; rm -r /etc/kontiki /var/lib/kontiki")
+	_, err = try(program, "deploy", inventory, "--apply")
+	contains(t, fmt.Sprint(err), "mount the disks")
 }
 
 // routeLoopback lets the test and another host reach a loopback address of the owner, over the bridge.
