@@ -148,6 +148,17 @@ impl<'a> Cluster<'a> {
         Ok(response.members)
     }
 
+    /// Returns the cluster id of a member that serves. A retired host may serve an earlier cluster, so it is not asked.
+    pub(super) fn id(&self) -> Result<u64, ClientError> {
+        let status = self.call_first(self.inventory.members(), &pb::StatusRequest {})?;
+        Ok(status.header.ok_or(ClientError::Nonsense)?.cluster_id)
+    }
+
+    pub(super) fn await_id(&self) -> Result<u64, Error> {
+        let retry = Retry::every(RETRY_PAUSE).until(now() + self.patience);
+        retry.run(|_| true, || self.id()).map_err(Error::NoMajority)
+    }
+
     /// Waits until a member accepts this client. Needs no majority.
     pub(super) fn await_response(&self, host: &Host) -> Result<(), Error> {
         let retry = Retry::every(RETRY_PAUSE).until(now() + self.patience);
@@ -225,8 +236,16 @@ impl<'a> Cluster<'a> {
     /// Calls the first member that serves. Retired hosts come last, because they may be dead.
     fn call_any<R: Request>(&self, request: &R) -> Result<R::Response, ClientError> {
         let retired = self.inventory.hosts.iter().filter(|host| host.retired);
+        self.call_first(self.inventory.members().chain(retired), request)
+    }
+
+    fn call_first<R: Request>(
+        &self,
+        hosts: impl Iterator<Item = &'a Host>,
+        request: &R,
+    ) -> Result<R::Response, ClientError> {
         let mut first_error = None;
-        for host in self.inventory.members().chain(retired) {
+        for host in hosts {
             match self.probe(host) {
                 Ok(()) => return self.call(host, request),
                 Err(error) => first_error = first_error.or(Some(error)),

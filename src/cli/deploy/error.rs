@@ -47,6 +47,10 @@ pub(crate) enum Error {
     #[error("the gateway on {0} is not running; --apply starts it")]
     Gateway(String),
     #[error(
+        "the gateway on {0} is set to cluster {1:x}, but the members serve cluster {2:x}; remove any cluster-id from its settings, and deploy with --apply"
+    )]
+    GatewayCluster(String, u64, u64),
+    #[error(
         "the gateways on these client hosts have failed: {0}. Fix the causes above, and deploy again. \
          Do not repeat a restore or a rotation for this"
     )]

@@ -1,6 +1,7 @@
 //! The inventory's `clients`: hosts of applications, which run `kontiki gateway start` as a service.
 //!
-//! They come after all members, so a client host never delays the repair of a cluster.
+//! Each gateway gets the cluster's id, so it never follows lost hosts that return. Client hosts come after all members,
+//! except after a restore or recovery, which changes that id. A client host never prevents the repair of a cluster.
 
 use clap::Parser as _;
 use kontiki_node::client::in_parallel;
@@ -8,9 +9,10 @@ use kontiki_node::client::in_parallel;
 use super::certificates::LOOPBACK_HOSTS;
 use super::error::Error;
 use super::inventory::{Fault, Host, Inventory, check_line, check_name};
-use super::report::Report;
+use super::report::{Report, unit_settings};
 use super::ssh::quote;
 use super::steps::Deployment;
+use super::survey::State;
 use super::{Arguments, differences, files};
 use crate::gateway::Start;
 use crate::terminal::failure::error_text;
@@ -23,6 +25,7 @@ const COMMAND: &str = "/usr/bin/kontiki gateway start $GATEWAY_FLAGS";
 const UNIT_PATH: &str = "/etc/systemd/system/kontiki-gateway.service";
 const CA_PATH: &str = "/etc/kontiki-gateway/ca.crt";
 const CERTIFICATE_PATH: &str = "/etc/kontiki-gateway/client.pem";
+const CLUSTER_ID: &str = "cluster-id";
 const RESERVED: [&str; 6] = [
     "cacert",
     "cert",
@@ -44,7 +47,7 @@ pub(super) fn listen_address(inventory: &Inventory, host: &Host) -> Result<Strin
             return Err(Fault::Reserved(name.clone()));
         }
     }
-    let flags = Start::try_parse_from(&arguments_of(inventory, host)[1..])
+    let flags = Start::try_parse_from(&arguments_of(inventory, host, None)[1..])
         .map_err(|error| invalid(error_text(&error).lines().next().unwrap_or_default()))?;
     let url = flags.listen_addr;
     if !LOOPBACK_HOSTS.contains(&url.host()) || url.port() == 0 {
@@ -60,12 +63,19 @@ pub(super) fn listen_address(inventory: &Inventory, host: &Host) -> Result<Strin
 /// reaches one host only.
 pub(super) fn converge(deployment: &Deployment, arguments: &Arguments) -> Result<(), Error> {
     let (clients, failed) = survey(deployment);
+    let cluster = if arguments.remove || clients.is_empty() {
+        None
+    } else if arguments.apply {
+        Some(deployment.cluster.await_id()?)
+    } else {
+        deployment.cluster.id().ok()
+    };
     let mut has_steps = false;
     for client in &clients {
         has_steps |= if arguments.remove || client.host.retired {
             client.remove(arguments.apply)?
         } else {
-            client.update(arguments.apply)?
+            client.update(cluster, arguments.apply)?
         };
     }
     if has_steps && !arguments.apply {
@@ -76,12 +86,41 @@ pub(super) fn converge(deployment: &Deployment, arguments: &Arguments) -> Result
     conclude(&failed)
 }
 
-/// Fails unless a call through each gateway succeeds.
+/// Updates the gateways of an earlier cluster once a restored member serves. Until then they reject all clients, and
+/// the joins of the other members may take long or fail. A failure here is left to [`converge`].
+pub(super) fn follow_restore(deployment: &Deployment, states: &[State]) {
+    let cluster = states
+        .iter()
+        .filter(|state| {
+            !state.host.retired && state.facts.serves && state.report.value("restored").is_some()
+        })
+        .find_map(|state| Some(state.status.as_ref()?.header.as_ref()?.cluster_id));
+    let Some(cluster) = cluster else {
+        return;
+    };
+    let (clients, _) = survey(deployment);
+    for client in clients.iter().filter(|client| !client.host.retired) {
+        // An interrupted run may have written the unit, but not restarted the gateway.
+        let is_outdated = |set| set != cluster || client.report.has("changed");
+        if client.cluster().is_some_and(is_outdated)
+            && let Err(error) = client.update(Some(cluster), true)
+        {
+            say!("Warning: {error}");
+        }
+    }
+}
+
+/// Fails unless a call through each gateway succeeds, and no gateway is set to another cluster.
 pub(super) fn print_status(deployment: &Deployment) -> Result<(), Error> {
     let (clients, mut failed) = survey(deployment);
+    let cluster = clients.first().and_then(|_| deployment.cluster.id().ok());
     for client in clients.iter().filter(|client| !client.host.retired) {
         let name = &client.host.name;
-        let outcome = if client.report.has("active") {
+        let outcome = if let Some((set, serving)) = client.cluster().zip(cluster)
+            && set != serving
+        {
+            Err(Error::GatewayCluster(name.clone(), set, serving))
+        } else if client.report.has("active") {
             client.check()
         } else {
             Err(Error::Gateway(name.clone()))
@@ -121,7 +160,9 @@ fn survey<'a>(deployment: &'a Deployment) -> (Vec<Client<'a>>, Vec<&'a str>) {
     (clients, failed)
 }
 
-fn arguments_of(inventory: &Inventory, host: &Host) -> Vec<String> {
+fn arguments_of(inventory: &Inventory, host: &Host, cluster: Option<u64>) -> Vec<String> {
+    // The host's own setting wins.
+    let cluster = cluster.filter(|_| !host.settings.contains_key(CLUSTER_ID));
     let urls = Vec::from_iter(inventory.members().map(Host::client_url)).join(",");
     let fixed = [
         ("endpoints", &*urls),
@@ -140,6 +181,7 @@ fn arguments_of(inventory: &Inventory, host: &Host) -> Vec<String> {
         .map(String::from)
         .into_iter()
         .chain(flags)
+        .chain(cluster.map(|id| format!("--{CLUSTER_ID}={id:x}")))
         .collect()
 }
 
@@ -184,10 +226,20 @@ impl<'a> Client<'a> {
         Ok(is_deployed)
     }
 
-    /// Returns whether the host needs a step.
-    fn update(&self, applies: bool) -> Result<bool, Error> {
+    /// Returns the cluster id in the gateway's unit. An older deployment has set none.
+    fn cluster(&self) -> Option<u64> {
+        let settings = unit_settings(&self.report.text(UNIT_PATH));
+        u64::from_str_radix(settings.get(CLUSTER_ID)?, 16).ok()
+    }
+
+    /// Returns whether the host needs a step. A plan has no `cluster` while no member serves.
+    fn update(&self, cluster: Option<u64>, applies: bool) -> Result<bool, Error> {
         let (deployment, name, report) = (self.deployment, &self.host.name, &self.report);
-        let arguments = arguments_of(deployment.inventory, self.host);
+        let arguments = arguments_of(
+            deployment.inventory,
+            self.host,
+            cluster.or_else(|| self.cluster()),
+        );
         let unit = UNIT.replace(COMMAND, &files::command_line(&arguments));
         let files = [
             (CA_PATH, deployment.certificates.clients.pem.clone()),

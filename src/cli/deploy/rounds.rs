@@ -9,7 +9,7 @@ use super::recovery::Backup;
 use super::rotation::Stage;
 use super::steps::Deployment;
 use super::survey::{self, Health, State};
-use super::{Arguments, checks, founding};
+use super::{Arguments, checks, founding, gateways};
 use crate::terminal::output::say;
 use crate::terminal::progress;
 
@@ -28,6 +28,9 @@ pub(super) fn converge<'a>(
         let is_founded = note_founding(deployment, &states, arguments)?;
         if !arguments.remove {
             check_one_cluster(&states, &arguments.rejoin)?;
+            if arguments.apply {
+                gateways::follow_restore(deployment, &states);
+            }
             review(deployment.inventory, &states)?;
             check_migration(deployment, &states)?;
         }
@@ -117,6 +120,14 @@ pub(super) fn replace_cluster(
     }
     if plan.steps.is_empty() {
         return Ok(false);
+    }
+    if deployment
+        .inventory
+        .clients
+        .iter()
+        .any(|host| !host.retired)
+    {
+        say!("Once the new cluster serves, each gateway restarts with its id.");
     }
     for (host, _) in hosts.iter().filter(|(_, facts)| facts.is_unreachable) {
         say!(

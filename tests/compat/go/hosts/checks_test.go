@@ -101,11 +101,13 @@ func TestChecksAgainstTheCluster(t *testing.T) {
 }
 
 // TestMigrationIsDeployed: a cluster is deployed before its migration and updated during it. The setting causes no outage later.
+// A gateway keeps its cluster id through the migration.
 func TestMigrationIsDeployed(t *testing.T) {
-	s := newSite(t, bootHosts(t, 1))
+	hosts := bootHosts(t, 2)
+	s, clients := newSite(t, hosts[:1]), "\nclients: [{name: app, address: "+hosts[1].address+"}]"
 	h := s.hosts[0]
 	source := "http://" + h.address + ":2479"
-	s.more = "settings: {migrate-from: '" + source + "'}"
+	s.more = "settings: {migrate-from: '" + source + "'}" + clients
 	printed := s.once("--patience", "60")
 	contains(t, printed, "until `kontiki migrate start`")
 	_, err := s.try("--status")
@@ -116,11 +118,11 @@ func TestMigrationIsDeployed(t *testing.T) {
 	h.run("systemd-run --service-type notify kontiki --cores 1 --data-dir /root/source --listen-client-urls " + source + " --advertise-client-urls " + source)
 	h.run("kontiki ctl --endpoints " + source + " put kept kept; systemd-run --property Restart=on-failure kontiki migrate start" + flags)
 	h.await("kontiki ctl" + strings.TrimPrefix(flags, " --from "+source) + " --local get kept --consistency s | grep kept")
-	s.more = "settings: {migrate-from: '" + source + "', max-txn-ops: 200}"
-	contains(t, s.once(), "is a copy until")
+	s.more = "settings: {migrate-from: '" + source + "', max-txn-ops: 200}" + clients
+	contains(t, s.once(), "is a copy until", "the gateway serves", "Nothing to do for the client hosts")
 	contains(t, member.Must(s.try("--status")), " copy ")
 	h.await("kontiki migrate finish --yes --max-hold 1m" + flags)
-	contains(t, s.once(), "The cluster serves")
+	contains(t, s.once(), "The cluster serves", "the gateway serves", "Nothing to do for the client hosts")
 
 	member.Must(s.shell(printed, "kontiki backup saved"))
 	s.fails("remove the migrate- settings", "--restore", s.directory+"/saved")

@@ -3,7 +3,9 @@
 package hosts
 
 import (
+	"cmp"
 	"fmt"
+	"os"
 	"testing"
 
 	"kontiki/tests/member"
@@ -24,7 +26,13 @@ func TestClientHost(t *testing.T) {
 
 	client.run(`cd /etc/kontiki-gateway
 		kontiki ctl --endpoints localhost:23790 --cacert ca.crt --cert client.pem --key client.pem snapshot save /tmp/snapshot.db`)
-	contains(t, member.Must(s.try("--restore", client.root+"/tmp/snapshot.db", "--apply")), "the gateway serves", "Nothing to do for the client hosts")
+	contains(t, member.Must(s.try("--restore", client.root+"/tmp/snapshot.db", "--apply")), "cluster-id: ", "the gateway serves")
+	id := s.clusterID(hosts[0])
+	contains(t, client.gatewayFlags(), "--cluster-id="+id)
+
+	with("settings: {cluster-id: '0" + id + "'}")
+	s.apply()
+	contains(t, client.gatewayFlags(), "--cluster-id=0"+id)
 
 	with("settings: {listen-addr: 'localhost:2379'}")
 	contains(t, member.Must(s.try("--apply")), "listen-addr: (default) -> localhost:2379", "serves at https://localhost:2379")
@@ -39,4 +47,53 @@ func TestClientHost(t *testing.T) {
 	if left := client.run("find /etc /usr/bin /usr/lib/systemd -name '*kontiki*'"); left != "" {
 		t.Errorf("left behind:\n%s", left)
 	}
+}
+
+// TestOperationsBehindAGateway: a gateway with the last release's package follows a recovery, even an unfinished one. If it
+// has missed a restore, the status says so, and the next deployment updates it.
+func TestOperationsBehindAGateway(t *testing.T) {
+	hosts := bootHosts(t, 3)
+	survivor, lost, client := hosts[0], hosts[1], hosts[2]
+	released := cmp.Or(os.Getenv("KONTIKI_RELEASED_BIN"), member.Subject(t).Binary)
+	s := &site{t: t, directory: t.TempDir(), hosts: hosts[:2], program: released, deb: packageOf(t, released),
+		more: "clients: [{name: app, address: " + client.address + "}]"}
+	follows := func() {
+		t.Helper()
+		contains(t, client.gatewayFlags(), "--cluster-id="+s.clusterID(survivor))
+		contains(t, client.run(`cd /etc/kontiki-gateway; kontiki ctl --endpoints localhost:23790 --cacert ca.crt \
+			--cert client.pem --key client.pem --command-timeout 60s --dial-timeout 60s get kept`), "kept")
+	}
+	s.apply()
+	s.put(survivor, "kept")
+	s.program = ""
+	member.Must(s.try("--status"))
+	member.Must(s.shell(s.once(), "ETCDCTL_ENDPOINTS="+endpoints(hosts)[0]+" kontiki backup saved"))
+	follows()
+
+	// This host cannot join the new cluster.
+	lost.run("systemctl stop kontiki; rm -r /var/lib/kontiki/data; mkdir /etc/kontiki/first-start.env.new")
+	survivor.run("systemctl stop kontiki")
+	contains(t, member.Must(s.try()), "Nothing to do for the client hosts")
+	s.fails("m1 failed", "--recover", "m0")
+	follows()
+	lost.run("rm -r /etc/kontiki/first-start.env.new")
+	s.once("--recover", "m0")
+
+	client.run("mkdir /etc/kontiki-gateway/ca.crt.new")
+	s.fails("app failed", "--restore", s.directory+"/saved")
+	s.holds([]string{"kept"}, s.hosts...)
+	_, err := s.try("--status")
+	contains(t, fmt.Sprint(err), "the gateway on app is set to cluster")
+	client.run("rm -r /etc/kontiki-gateway/ca.crt.new")
+	s.apply()
+	follows()
+}
+
+func (s *site) clusterID(h *host) string {
+	return fmt.Sprintf("%x", member.Must(s.connect(h).MemberList(s.t.Context())).Header.ClusterId)
+}
+
+// gatewayFlags returns the command line of the running gateway.
+func (h *host) gatewayFlags() string {
+	return h.run("cat /proc/$(systemctl show --value --property MainPID kontiki-gateway)/cmdline")
 }
