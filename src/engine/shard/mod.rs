@@ -607,7 +607,7 @@ impl Shard {
         self.repair_log();
         // Before any lease can expire.
         self.run_renewals(steps);
-        if !self.state.holds_writes() {
+        if !self.holds_applies() {
             self.evaluate_writes(steps);
         }
         self.activity.end();

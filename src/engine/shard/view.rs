@@ -72,9 +72,10 @@ impl Shard {
             || self.state.applier.has_work()
             || (!self.requests.writes.is_empty()
                 && self.may_evaluate()
-                && !self.requests.rounds.is_holding)
+                && !self.requests.rounds.is_holding
+                && !self.state.holds_writes())
             || self.can_follow_root() && self.may_evaluate();
-        has_writes && !self.state.holds_writes()
+        has_writes && !self.holds_applies()
             || self.requests.bulk.is_due()
             || self.can_renew()
             || self.can_read()
@@ -85,7 +86,6 @@ impl Shard {
     fn background_count(&self) -> usize {
         let has_timers = (self.leases.has_work() || self.has_v2_expiry())
             && !self.stopping
-            && !self.state.holds_writes()
             && self.may_evaluate();
         usize::from(has_timers)
             + usize::from(self.state.reclaiming)

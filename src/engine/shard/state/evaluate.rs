@@ -171,9 +171,8 @@ impl Shard {
             }
             // Writes of clients alternate with the shard's own work.
             self.requests.work = Kind::Entries.into();
-            has_done_own = (!has_done_own
-                || self.requests.writes.is_empty()
-                || self.requests.rounds.is_holding)
+            let is_holding = self.requests.rounds.is_holding || self.state.holds_writes();
+            has_done_own = (!has_done_own || self.requests.writes.is_empty() || is_holding)
                 && (self.clear_for_renewal(steps)
                     || self.end_lease(steps)
                     || self.checkpoint_leases(steps)
@@ -183,7 +182,7 @@ impl Shard {
                 steps.take_many(WRITE_STEPS);
                 continue;
             }
-            if self.requests.rounds.is_holding || !self.prepare_first_write(steps) {
+            if is_holding || !self.prepare_first_write(steps) {
                 break;
             }
             self.requests.writes.prefetch(&self.state.keyspace);

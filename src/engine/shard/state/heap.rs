@@ -14,6 +14,7 @@ use crate::base::limits::{
 use crate::keyspace::Keyspace;
 use crate::keyspace::relocate::Relocation;
 use crate::keyspace::steps::Steps;
+use crate::raft::Role;
 use crate::shard::Shard;
 
 /// Measurement of the process's heap.
@@ -126,6 +127,12 @@ impl Heap {
 }
 
 impl Shard {
+    /// Returns whether applies wait for a pass. A leader holds only new writes, because renewals wait for its applies.
+    #[inline]
+    pub(in crate::shard) fn holds_applies(&self) -> bool {
+        self.state.holds_writes() && self.raft.role() != Role::Leader
+    }
+
     /// Takes a measurement of the heap, right before a tick. While any shard has a pass, each tick needs one.
     pub fn heap_measured(&mut self, usage: HeapUsage, now: Instant) -> HeapEffects {
         if self.is_fenced() {

@@ -79,6 +79,8 @@ impl Shard {
     /// Returns the size of the keyspace at which the budget is exhausted.
     pub(in crate::shard) fn capacity_bytes(&self) -> u64 {
         let other_bytes = self.memory_used_bytes() - self.state.keyspace.size_bytes();
+        // Entries that wait for their apply are part of the leader's keyspace already.
+        let other_bytes = other_bytes.saturating_sub(self.state.applier.size_bytes());
         self.settings
             .memory_budget_bytes
             .saturating_sub(other_bytes)

@@ -1,8 +1,10 @@
 //! Defragmentation: when a pass begins, that it does not repeat itself, and how writes wait for it.
 
 use kontiki_engine::base::limits::{HEAP_LASTING_TIME, MIB};
+use kontiki_engine::shard::event::{LocalRequest, Request};
 use kontiki_engine::shard::{HeapEffects, HeapUsage};
 
+use crate::cluster::{Cluster, assert_renewed, renewal};
 use crate::driver::{Disk, Driver, put, settings};
 use crate::group::Group;
 
@@ -104,7 +106,6 @@ fn writes_wait_for_a_lagging_pass() {
             group.settle();
             group.member(slow).shard.keyspace().tally().puts
         };
-        // The slice that uses the room up is completed.
         let first = applied_after(&mut group, true, 200);
         let second = applied_after(&mut group, true, 0);
         assert!(
@@ -113,4 +114,32 @@ fn writes_wait_for_a_lagging_pass() {
         );
         assert_eq!(applied_after(&mut group, false, 0), 200);
     }
+}
+
+/// Goal: a follower whose applies wait for a pass renews leases as soon as it leads.
+#[test]
+fn renewals_pass_held_applies() {
+    let mut cluster = Cluster::start(3, |_| {});
+    cluster.grant(60);
+    let group = &mut cluster.group;
+    let (leader, slow) = (group.leader(), group.followers()[0]);
+    let crowded = HeapUsage {
+        hole_bytes: u64::MAX,
+        has_other_pass: true,
+        ..HeapUsage::default()
+    };
+    measure(group.member(slow), crowded);
+    let mut puts = 0;
+    while cluster.group.member(slow).shard.keyspace().tally().puts == puts {
+        assert!(puts < 100, "no apply waits");
+        cluster
+            .call(leader, put("a", vec![b'v'; 10_000]))
+            .0
+            .expect("a put");
+        cluster.run(200);
+        puts += 1;
+    }
+    let moved = cluster.call(leader, Request::Local(LocalRequest::MoveLeader(slow)));
+    moved.0.expect("moved");
+    assert_renewed(cluster.call(slow, renewal()).0);
 }
