@@ -67,9 +67,12 @@ fn followers_outgrew_their_budget() {
     });
     wait_for_text(&group.options[0].log, "too few reachable followers");
     wait_for_text(&group.options[1].log, "--memory-budget-bytes");
-    group
-        .ctl(1, &format!("compaction --physical {count}"))
-        .expect("compacted");
+    wait_for(
+        || match group.ctl(1, &format!("compaction --physical {count}")) {
+            Err(text) if !text.contains("has been compacted") => Err(text),
+            _ => Ok(()),
+        },
+    );
     eventually(|| grow(&group));
 }
 
@@ -107,6 +110,14 @@ fn stock_alert_missed_the_budget() {
             &[&format!("{quota}={quota_bytes}")],
         );
         assert!(!stock_alert_fires(&group, 0));
+        // A scrape is slow on a busy machine, so each is followed by puts for half of the room.
+        let room_mib = || {
+            let limit = group.metric(0, "etcd_server_quota_backend_bytes");
+            (limit - group.metric(0, "etcd_mvcc_db_total_size_in_bytes")) as usize >> 20
+        };
+        while let mib @ 2.. = room_mib()
+            && (0..mib * PUTS_PER_MIB / 2).all(|_| grow(&group))
+        {}
         eventually(|| {
             while !stock_alert_fires(&group, 0) && grow(&group) {}
             let text = explain(&group, 0);

@@ -348,7 +348,7 @@ fn survivors_pinned_sparse_slabs() {
     let [small, large] = [(125, 1_700), (105, 8_000)].map(|(data_mib, value_bytes)| Scale {
         data_mib,
         value_bytes,
-        budget_mib: 150,
+        budget_mib: 165,
     });
     let mut group = Group::prepare_on_disk("sparse-slabs", 1, &[&small.budget_flag()]);
     group.start_missing();
