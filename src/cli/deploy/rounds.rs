@@ -77,8 +77,12 @@ fn note_founding(
 ) -> Result<bool, Error> {
     let directory = &deployment.certificates.directory;
     let has_run = |state: &State| state.facts.has_data || state.facts.has_started;
-    if arguments.apply && states.iter().any(has_run) {
-        founding::record(directory)?;
+    if arguments.apply
+        && states.iter().any(has_run)
+        && let Err(error) = founding::record(directory)
+    {
+        // A read-only directory must not prevent a repair.
+        say!("Warning: {error}. Without this file, reinstalled hosts can start an empty cluster.");
     }
     founding::is_recorded(directory)
 }

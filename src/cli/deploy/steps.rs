@@ -58,7 +58,12 @@ impl Deployment<'_> {
             Step::Add => self.add(host),
             Step::Start => {
                 // First, because the member may serve even if this run ends here.
-                founding::record(&self.certificates.directory)?;
+                if states
+                    .iter()
+                    .all(|state| !state.facts.has_data && !state.facts.has_started)
+                {
+                    founding::record(&self.certificates.directory)?;
+                }
                 run("start")
             }
             Step::Promote => self.cluster.promote(host),
