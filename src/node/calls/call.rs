@@ -77,7 +77,7 @@ impl Call {
         match &self.state {
             State::Receiving(assembler) => assembler.received_bytes() > 0,
             State::Passed(passed) => passed.0.received_bytes() > 0,
-            State::Queued(queued) => queued.missing_bytes > 0 && self.held.0 == Share::Loans,
+            State::Queued(queued) => queued.missing_bytes > 0 && queued.has_window,
             _ => false,
         }
     }
@@ -175,6 +175,8 @@ pub(super) struct Queued {
     pub(super) has_ended: bool,
     /// Bytes of the message that the client has yet to send.
     pub(super) missing_bytes: usize,
+    /// Set once the client may send them.
+    pub(super) has_window: bool,
 }
 
 /// Stream of watches.

@@ -112,7 +112,7 @@ impl<S: Sink> Calls<S> {
         }
     }
 
-    /// Keeps bytes that the client has sent before its window closed, or after a loan.
+    /// Keeps bytes that the client has sent before its window closed, or after [`Self::lend`].
     pub(super) fn receive_queued(&mut self, slot: u32, data: &[u8], end: bool) {
         let has_room = self.room(Share::Waiting, data.len() as u64) == Room::Free;
         let call = &mut self.calls[slot as usize];
@@ -127,28 +127,35 @@ impl<S: Sink> Calls<S> {
         let held = queued.received.len() as u64;
         match has_room {
             _ if data.is_empty() || call.held.0 == Share::Loans => {}
+            // The other half is for the first bytes of further requests.
+            _ if queued.has_window && self.edge.budget.is_half_full(Share::Waiting) => {
+                self.refuse(
+                    slot,
+                    "a burst through a proxy exceeds the memory of clients",
+                );
+            }
             true => self.hold(slot, Share::Waiting, held),
             false => self.refuse(slot, CALLS_FULL),
         }
     }
 
-    /// Lends memory to a waiting request, and opens its window. Without a loan, `rejects` ends a large request.
-    pub(crate) fn lend(&mut self, slot: u32, rejects: bool) {
+    /// Lends memory to a waiting request, and opens its window. `drains` opens it without a loan too. The request is
+    /// then rejected only if its bytes come and find no room, so a client that pauses behind a proxy costs no call.
+    pub(crate) fn lend(&mut self, slot: u32, drains: bool) {
         let call = &mut self.calls[slot as usize];
         if let State::Queued(queued) = &mut call.state
             && queued.missing_bytes > 0
             && call.held.0 != Share::Loans
         {
             let size = queued.received.len() + queued.missing_bytes;
-            if self.held[Share::Loans as usize].has_fair_room(size as u64) {
-                queued.received.reserve_exact(queued.missing_bytes);
+            let has_loan = self.held[Share::Loans as usize].has_fair_room(size as u64);
+            let opens = has_loan || drains && size > EDGE_STREAM_WINDOW_BYTES_NARROW as usize;
+            if opens && !std::mem::replace(&mut queued.has_window, true) {
                 self.sink.extend_window(call.stream, size);
+            }
+            if has_loan {
+                queued.received.reserve_exact(queued.missing_bytes);
                 self.hold(slot, Share::Loans, size as u64);
-            } else if rejects && size > EDGE_STREAM_WINDOW_BYTES_NARROW as usize {
-                self.refuse(
-                    slot,
-                    "a burst through a proxy exceeds the memory of clients",
-                );
             }
         }
     }
@@ -325,6 +332,7 @@ impl<S: Sink> Calls<S> {
             received: Vec::new(),
             has_ended: false,
             missing_bytes,
+            has_window: false,
         }));
     }
 

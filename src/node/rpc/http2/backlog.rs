@@ -1,7 +1,7 @@
 //! Requests of a connection that wait for memory, and may block its other streams.
 //!
 //! Flow control covers one hop. A proxy takes the bytes of waiting streams until its buffer is full, and then neither booked
-//! messages nor renewals arrive. So if uploads stall, each waiting request gets a loan and a window, or is rejected.
+//! messages nor renewals arrive. So if uploads stall, each waiting request gets a window, or is rejected.
 //!
 //! A ping tells that from a slow link or a pause: only a blocked peer responds without any upload bytes ahead of the pong.
 
@@ -38,8 +38,8 @@ pub(super) struct Backlog {
     blocked_until: Instant,
     /// Set if waiting requests borrow. New ones do so at once: in HAProxy, each of them blocks all others.
     pub(super) lends: bool,
-    /// Set if a request that gets no loan is rejected.
-    pub(super) rejects: bool,
+    /// Set if a request that gets no loan must not keep its window closed either.
+    pub(super) drains: bool,
 }
 
 impl Backlog {
@@ -82,17 +82,17 @@ impl Backlog {
                 }
             }
             let waiting = Vec::from_iter(calls.queued(Share::Calls));
-            self.rejects = now < self.blocked_until
+            self.drains = now < self.blocked_until
                 || waiting.len() <= 1 && now < address.blocked_until.load();
-            self.lends |= self.rejects;
+            self.lends |= self.drains;
             for (slot, size) in waiting.into_iter().filter(|_| self.lends) {
                 if self.stalled_rounds == 0 || !calls.pass_stalled(slot, size) {
-                    calls.lend(slot, self.rejects);
+                    calls.lend(slot, self.drains);
                 }
             }
         }
         if self.lends {
-            pages.lend(&mut calls.sink, self.rejects);
+            pages.lend(&mut calls.sink, self.drains);
         }
     }
 

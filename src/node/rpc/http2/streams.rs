@@ -103,7 +103,7 @@ pub(super) fn receive(
         if !end && !is_waiting {
             calls.sink.release(stream, data.len());
         } else if is_waiting && token != PAGE && backlog.lends {
-            calls.lend(token as u32, backlog.rejects);
+            calls.lend(token as u32, backlog.drains);
         }
     }
     calls.end_input();

@@ -7,7 +7,7 @@ use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_node::limits::{EDGE_CONGESTED_REQUESTS, EDGE_STALL_MS_MAX, EDGE_STREAMS_MAX};
 use kontiki_node::rpc::EdgeConfig;
 
-use super::support::{Core, call, frame, head, run, settle, with_time};
+use super::support::{Core, call, finish, frame, head, run, settle, with_time};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 
@@ -192,6 +192,42 @@ fn requests_pass_stalled_uploads() {
             ),
             (0, 0)
         );
+    });
+}
+
+/// Goal: a client of a proxy pauses in a burst that has used up the loans. That costs no call.
+#[test]
+fn pause_behind_a_proxy_rejects_nothing() {
+    run(async {
+        let core = congested(EdgeConfig {
+            held_bytes_max: 16 << 20,
+            ..EdgeConfig::default()
+        });
+        let message = frame(&pb::PutRequest {
+            value: vec![7; 1_000_000].into(),
+            ..put("large")
+        });
+        let mut calls = Vec::new();
+        for _ in 0..18 {
+            let (response, mut upload) = core
+                .client()
+                .await
+                .0
+                .send_request(head(PUT), false)
+                .unwrap();
+            upload.send_data(message.slice(..100), false).unwrap();
+            calls.push((response, upload));
+        }
+        for _ in 0..40 {
+            settle().await;
+            core.clock.advance(Duration::from_millis(50));
+        }
+        for (_, upload) in &mut calls {
+            upload.send_data(message.slice(100..), true).unwrap();
+        }
+        for (response, _upload) in calls {
+            assert_eq!(finish(response).await.unwrap().message, "");
+        }
     });
 }
 
