@@ -128,7 +128,7 @@ impl Facts {
         {
             found.push(finding(
                 "it exceeds its memory budget and may run out of memory, because a follower must apply all writes",
-                "Give it as much memory as the other members.",
+                "Delete keys and run `compaction`. If other members have more memory, give it as much.",
             ));
         }
         if let Some(count) = self.metrics.sum("kontiki_calls_overloaded_total")
