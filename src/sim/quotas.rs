@@ -260,7 +260,7 @@ fn filler_key(operation: u32) -> Bytes {
 mod tests {
     use super::*;
 
-    /// Fills three members, whose large budgets are `actual`. The checks take them for `expected`.
+    /// Fills three members. Those in `actual` have large budgets, while the checks assume those in `expected`.
     fn fill(actual: u8, expected: u8) -> Result<(), Promise> {
         let mut cluster = Cluster::scripted(3);
         let bytes = 3 * cluster.conditions.value_long_max as u64;

@@ -242,7 +242,7 @@ pub enum Notice {
          deletions and compactions still work. Delete keys and compact, or raise --memory-budget-bytes"
     )]
     MemoryFull { used_bytes: u64, budget_bytes: u64 },
-    /// The same, for the budgets of followers.
+    /// A write was rejected for the budgets of followers.
     #[error(
         "too few reachable followers have memory for more than {capacity_bytes} bytes of data: this leader rejects puts \
          with NOSPACE. Delete keys and compact, start missing members, or raise --memory-budget-bytes of the followers"

@@ -35,7 +35,7 @@ impl<S: Sink> Calls<S> {
     /// Ends calls after their deadline, those with stalled clients, and streams that lack the leader that they require.
     ///
     /// `is_alive` is set if the client responds to pings. Only then a stalled call is in the way of its connection's other
-    /// calls. A client that pauses as a whole loses nothing.
+    /// calls. A client that pauses as a whole is only in the way of other connections.
     pub(crate) fn end_late(&mut self, is_alive: bool, now: Instant) {
         self.now = now;
         let is_leaderless = self.edge.ends_leaderless_streams(ShardId::ROOT);

@@ -1,7 +1,7 @@
 //! Calls that wait for memory: for their request, or for the response to a read or a write.
 //!
 //! A message is booked whole at its length prefix, so half-received messages cannot block each other. While it waits,
-//! its stream gets no window, except with a loan. The connection is read as usual. A response without room is dropped,
+//! the stream gets no window, unless uploads stall. The socket is read as usual. A response without room is dropped,
 //! and its read is repeated once that size is booked. A write with a large response waits before its evaluation.
 
 use std::task::Context;

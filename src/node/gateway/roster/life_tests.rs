@@ -50,7 +50,7 @@ struct Life {
     sizes: BTreeMap<u64, usize>,
     /// The application's cluster.
     current: u64,
-    /// Its predecessor, until the gateway has left that.
+    /// Previous cluster, until the gateway has left it.
     former: Option<u64>,
     roster: Roster,
     has_flag: bool,

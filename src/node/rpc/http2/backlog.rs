@@ -3,7 +3,7 @@
 //! Flow control covers one hop. A proxy takes the bytes of waiting streams until its buffer is full, and then neither booked
 //! messages nor renewals arrive. So if uploads stall, each waiting request gets a window, or is rejected.
 //!
-//! A ping tells that from a slow link or a pause: only a blocked peer responds without any upload bytes ahead of the pong.
+//! A ping rules out a slow link or a paused peer: a blocked proxy responds with no upload bytes ahead of the pong.
 
 use std::task::Context;
 use std::time::Duration;
@@ -38,7 +38,7 @@ pub(super) struct Backlog {
     blocked_until: Instant,
     /// Set if waiting requests borrow. New ones do so at once: in HAProxy, each of them blocks all others.
     pub(super) lends: bool,
-    /// Set if a request that gets no loan must not keep its window closed either.
+    /// Set if a gRPC request gets its window even without a loan. An HTTP body without a loan is rejected then.
     pub(super) drains: bool,
 }
 

@@ -188,7 +188,7 @@ impl PageStreams {
         progressed || room == 0
     }
 
-    /// Ends the requests whose client has stalled. `is_alive` is that of [`Calls::end_late`].
+    /// Ends stalled requests. `is_alive` is set if the client responds to pings.
     pub(super) fn end_late(&mut self, edge: &Edge, calls: &mut Calls<Connection>, is_alive: bool) {
         let now = edge.clock.now();
         let is_booked = |page: &PageStream| page.body().is_some_and(|body| body.booked_bytes() > 0);
