@@ -176,3 +176,32 @@ fn void_entries_are_passed_over() {
         (Outcome::Clean, vec![4, 4, 4])
     );
 }
+
+/// Goal: void entries are also passed over if the log no longer shows the entry at the checkpoint's index. Their replay
+/// once ended the start with "term 1 after term 4".
+#[test]
+fn void_entries_behind_a_missing_one() {
+    for is_recycled in [false, true] {
+        // The first segment ends with the entry 6.
+        let mut disk = Disk::new(32 * 1024);
+        for _ in 0..8 {
+            disk.commit(1, &[3000]);
+        }
+        disk.appender
+            .stage_truncate(BASE_TERM, Index(3))
+            .expect("room");
+        disk.commit(4, &[10; 5]);
+        let (last, next) = (&disk.commits[5], &disk.commits[6]);
+        assert_eq!((next.segment, next.last_index_before), (2, 6));
+        if is_recycled {
+            disk.files.remove(&1);
+        } else {
+            disk.files.get_mut(&1).expect("a file")[last.range()].fill(0);
+        }
+        let found = recovered(&disk, 6, 6);
+        assert_eq!(
+            (found.outcome(), terms(&found), found.recovered.entry_count),
+            (Outcome::Clean, vec![4, 4], 2)
+        );
+    }
+}

@@ -3,7 +3,7 @@
 
 use super::{Checkpoint, Recovery, Replayed};
 use crate::base::limits::PAGE_SIZE_BYTES;
-use crate::base::{HardState, Index};
+use crate::base::{HardState, Index, Term};
 use crate::frame::{AccessError, Record, RecordKind};
 use crate::wal::damage::{Cause, ContentError, Damage, Evidence};
 use crate::wal::record::{CheckedCommit, CommitHeader, CommitSequence, Expected};
@@ -175,11 +175,7 @@ impl Recovery {
                     }
                     extent.first_index =
                         Some(extent.first_index.map_or(index, |lowest| lowest.min(index)));
-                    if index == self.start {
-                        self.parted = self
-                            .checkpoint
-                            .is_some_and(|checkpoint| checkpoint.term != record.header.term);
-                    }
+                    self.compare_with_checkpoint(index, record.header.term);
                     self.counts(index).then_some(Replayed::Entry(record))
                 }
                 RecordKind::Truncate => {
@@ -247,6 +243,19 @@ impl Recovery {
         self.next_commit = sequence.next();
         self.commit_count += 1;
         Ok(())
+    }
+
+    /// Notes whether the log, up to this entry, leads to the checkpoint.
+    fn compare_with_checkpoint(&mut self, index: Index, term: Term) {
+        let Some(checkpoint) = self.checkpoint else {
+            return;
+        };
+        if index == self.start {
+            self.parted = term != checkpoint.term;
+        } else if index == self.start.next() {
+            // The entry at `start` may be in a damaged commit or a recycled segment. Terms never fall along a log.
+            self.parted |= term < checkpoint.term;
+        }
     }
 
     /// Whether an index lies behind the caller's state, in a log that leads there.
