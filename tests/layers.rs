@@ -54,7 +54,7 @@ const LEVELS: &[(&str, &[&[&str]])] = &[
 ];
 
 /// Crates that are functions of their arguments.
-const PURE: &[&str] = &["engine", "etcd", "http2", "keys", "sim"];
+const PURE: &[&str] = &["engine", "etcd", "http2", "keys", "sim", "stalls"];
 
 /// Parts of the standard library and of the language that the pure crates never use.
 const IMPURE: &[&str] = &[

@@ -1,0 +1,304 @@
+//! The cause of one request's delay.
+//!
+//! At each moment, a request waits at its member, at the leader, or for the member that will complete the leader's
+//! commit. Only stalls on that path count, so a stall of a spare follower gets no blame.
+//!
+//! ```text
+//! put at m3  |------------------------------|
+//! m1, leader    |-- commit, by m2 --------|        -> the disk of m2
+//! m2             |-- disk ---------------|
+//! m4          |-- pause ---------------------|     not on the path
+//! ```
+
+use std::collections::BTreeMap;
+
+use crate::cause::Cause;
+use crate::recording::{Class, Id, Leadership, SlowCall, Span, Stall};
+use crate::timeline::Timeline;
+
+/// Moments at which a request is examined.
+const MOMENTS: i64 = 16;
+/// Moments that a cause must explain.
+const EXPLAINED_MIN: usize = 5;
+/// Most [pipelined](Cause::is_pipelined) waits that one request goes through, one after the other.
+const PIPELINED_WAITS_MAX: i64 = 6;
+/// Shortest wait for a peer that counts against the link. A shorter pause of the peer may have gone unnoticed.
+const LINK_US_MIN: u32 = 20_000;
+
+/// Request on the clock of the timeline.
+#[derive(Clone, Copy, Debug)]
+pub struct Request {
+    /// Member that has received it. Without one, the path begins at the leader.
+    pub member: Option<Id>,
+    /// Without one, each shard is tried.
+    pub shard: Option<u32>,
+    pub class: Class,
+    pub span: Span,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Blame {
+    pub cause: Cause,
+    pub member: Id,
+    /// The leader's end of a [`Cause::Link`].
+    pub peer: Option<Id>,
+}
+
+/// Returns the cause that explains most of a span, unless that is only a small part.
+pub fn dominant<T: Ord>(span: Span, cause_at: impl FnMut(i64) -> Option<T>) -> Option<T> {
+    let middle = |part| span.begin_us + span.length_us() * (2 * part + 1) / (2 * MOMENTS);
+    let mut counts = BTreeMap::new();
+    for cause in (0..MOMENTS).map(middle).filter_map(cause_at) {
+        *counts.entry(cause).or_insert(0) += 1;
+    }
+    let (cause, count) = counts.into_iter().max_by_key(|(_, count)| *count)?;
+    (count >= EXPLAINED_MIN).then_some(cause)
+}
+
+impl Timeline {
+    /// Returns what a request of a client waited for at one moment.
+    #[must_use]
+    pub fn blame_at(&self, request: &Request, at_us: i64) -> Option<Blame> {
+        let moment = Moment::new(self, request, at_us);
+        let Some(own) = request.member.filter(|own| self.covers(*own, at_us)) else {
+            return moment.without_member();
+        };
+        // The member keeps only a few calls. One of a similar length was most likely in the same stage.
+        let length_us = request.span.length_us();
+        let similar = self.members[&own].calls.at(at_us).find(|call| {
+            call.class == request.class
+                && (length_us / 2..=length_us * 2).contains(&call.span().length_us())
+        });
+        moment.at_member(own, similar)
+    }
+
+    /// Returns the main cause of a call that `member` has recorded.
+    #[must_use]
+    pub fn blame_call(&self, member: Id, call: &SlowCall) -> Option<Blame> {
+        let request = Request {
+            member: Some(member),
+            shard: Some(call.shard),
+            class: call.class,
+            span: call.span(),
+        };
+        dominant(request.span, |at_us| {
+            Moment::new(self, &request, at_us).at_member(member, Some(call))
+        })
+    }
+
+    /// Returns the words that complete "waited for".
+    #[must_use]
+    pub fn text(&self, blame: Option<Blame>) -> String {
+        let Blame {
+            cause,
+            member,
+            peer,
+        } = blame.unwrap_or(Cause::Unknown.at(Id::default()));
+        cause.text(&self.name(member), &self.name(peer.unwrap_or(member)))
+    }
+}
+
+impl Cause {
+    pub(crate) fn at(self, member: Id) -> Blame {
+        Blame {
+            cause: self,
+            member,
+            peer: None,
+        }
+    }
+}
+
+/// One moment of a request.
+pub(crate) struct Moment<'a> {
+    timeline: &'a Timeline,
+    request: &'a Request,
+    at_us: i64,
+    /// Stalls of all members that are in progress, and long enough to matter.
+    stalls: Vec<(Id, &'a Stall)>,
+}
+
+impl<'a> Moment<'a> {
+    pub(crate) fn new(timeline: &'a Timeline, request: &'a Request, at_us: i64) -> Moment<'a> {
+        let matters = |stall: &&Stall| {
+            !stall.cause.is_pipelined()
+                || i64::from(stall.longest_us) * PIPELINED_WAITS_MAX >= request.span.length_us()
+        };
+        let mut stalls = Vec::new();
+        for (id, member) in &timeline.members {
+            stalls.extend(
+                member
+                    .stalls
+                    .at(at_us)
+                    .filter(matters)
+                    .map(|stall| (*id, stall)),
+            );
+        }
+        Moment {
+            timeline,
+            request,
+            at_us,
+            stalls,
+        }
+    }
+
+    fn at_member(&self, own: Id, call: Option<&SlowCall>) -> Option<Blame> {
+        let stage = call.map(|call| call.stage_at(self.at_us));
+        let leaders = || self.leaders(own);
+        let in_shard = || match stage {
+            Some(Some(cause @ Cause::Memory)) => Some(cause.at(own)),
+            Some(Some(Cause::Transfer)) => None,
+            _ => leaders().find_map(|leadership| self.in_shard(own, leadership)),
+        };
+        let by_stage = || match stage? {
+            Some(cause) => Some(cause.at(own)),
+            None => leaders()
+                .find(|leadership| !self.timeline.covers(leadership.leader, self.at_us))
+                .map(|leadership| Cause::Peer.at(leadership.leader)),
+        };
+        self.stopped(own)
+            .or_else(in_shard)
+            // The connection may be on any core.
+            .or_else(|| self.core(own, |stall| stall.cause.stops_core()))
+            .or_else(|| self.core(own, |stall| stall.cause == Cause::Busy))
+            .or_else(by_stage)
+    }
+
+    /// A member without a recording may have been down, or of an older version. So only an election counts for it.
+    fn without_member(&self) -> Option<Blame> {
+        let members = self.timeline.members.keys();
+        let mut views =
+            members.flat_map(|id| self.leaders(*id).map(|leadership| (*id, leadership)));
+        views.find_map(|(id, leadership)| match self.request.member {
+            None if leadership.leader == id => self.at_member(id, None),
+            Some(own) if leadership.leader != own => None,
+            _ => self.election(id, leadership.shard),
+        })
+    }
+
+    fn leaders(&self, id: Id) -> impl Iterator<Item = Leadership> {
+        let Request { shard, class, .. } = *self.request;
+        let member = self
+            .timeline
+            .members
+            .get(&id)
+            .filter(|_| class != Class::Local);
+        let all = member
+            .into_iter()
+            .flat_map(|member| member.leaders_at(self.at_us));
+        all.filter(move |leadership| shard.is_none_or(|shard| shard == leadership.shard))
+    }
+
+    fn in_shard(&self, own: Id, leadership: Leadership) -> Option<Blame> {
+        let Leadership { shard, leader, .. } = leadership;
+        let own_link = || {
+            let mut waits = self.all(leader, shard, Cause::Peer);
+            self.for_peer(leader, waits.find(|wait| wait.peer == Some(own))?)
+        };
+        self.election(own, shard)
+            .or_else(|| self.stopped(leader))
+            .or_else(|| self.election(leader, shard))
+            .or_else(|| self.job(leader, shard))
+            .or_else(|| self.job(own, shard))
+            .or_else(|| self.commit(own, shard))
+            .or_else(|| self.commit(leader, shard))
+            .or_else(|| self.majority(leadership))
+            .or_else(own_link)
+            .or_else(|| self.busy(leader))
+    }
+
+    /// An election after a pause of the leader counts as that pause.
+    fn election(&self, id: Id, shard: u32) -> Option<Blame> {
+        let former = self.all(id, shard, Cause::Election).next()?.peer?;
+        self.stopped(former).or(Some(Cause::Election.at(former)))
+    }
+
+    fn job(&self, id: Id, shard: u32) -> Option<Blame> {
+        let mut causes = [Cause::LargeDeletion, Cause::LargeWrite, Cause::Apply].into_iter();
+        causes.find_map(|cause| self.find(id, shard, cause))
+    }
+
+    fn commit(&self, id: Id, shard: u32) -> Option<Blame> {
+        let wait = self.all(id, shard, Cause::Commit).next()?;
+        self.for_peer(id, wait)
+    }
+
+    /// Covers reads, and commits that have not ended: so many voters are late that the first of them is needed.
+    fn majority(&self, leadership: Leadership) -> Option<Blame> {
+        let Leadership {
+            shard,
+            leader,
+            voters,
+            ..
+        } = leadership;
+        let own_disk = self
+            .all(leader, shard, Cause::Disk)
+            .filter(|_| self.request.class == Class::Write);
+        let waits = self.all(leader, shard, Cause::Peer).chain(own_disk);
+        let late: BTreeMap<_, _> = waits.map(|wait| (wait.peer, wait)).collect();
+        let first = late.values().min_by_key(|wait| wait.span.end_us)?;
+        self.for_peer(leader, first)
+            .filter(|_| late.len() >= voters.div_ceil(2))
+    }
+
+    /// Returns the reason why `id` has waited for a peer, or for its own disk.
+    fn for_peer(&self, id: Id, wait: &Stall) -> Option<Blame> {
+        let (peer, shard) = (wait.peer.unwrap_or(id), wait.shard?);
+        let disk = || self.find(peer, shard, Cause::Disk);
+        if peer == id {
+            return disk();
+        }
+        let otherwise = match self.timeline.covers(peer, self.at_us) {
+            true if wait.longest_us >= LINK_US_MIN => Blame {
+                peer: Some(id),
+                ..Cause::Link.at(peer)
+            },
+            true => Cause::Peer.at(peer),
+            false => return Some(Cause::Peer.at(peer)),
+        };
+        self.stopped(peer)
+            .or_else(disk)
+            .or_else(|| self.job(peer, shard))
+            .or_else(|| self.busy(peer))
+            .or_else(|| self.busy(id))
+            .or(Some(otherwise))
+    }
+
+    /// Returns the reason why a core with a shard serves no request.
+    pub(crate) fn stopped(&self, id: Id) -> Option<Blame> {
+        self.core(id, |stall| {
+            stall.cause.stops_core() && stall.shard.is_some()
+        })
+    }
+
+    fn busy(&self, id: Id) -> Option<Blame> {
+        self.core(id, |stall| {
+            stall.cause == Cause::Busy && stall.shard.is_some()
+        })
+    }
+
+    /// Returns the cause of a core's stall. If the core has worked, that is the job of its shard.
+    fn core(&self, id: Id, is_wanted: impl Fn(&Stall) -> bool) -> Option<Blame> {
+        let stall = self.of(id).find(|stall| is_wanted(stall))?;
+        let has_worked = matches!(stall.cause, Cause::LongTurn | Cause::Busy);
+        let job = stall.shard.filter(|_| has_worked).and_then(|shard| {
+            let mut others = [Cause::LargeRead, Cause::Checkpoint, Cause::Compaction].into_iter();
+            self.job(id, shard)
+                .or_else(|| others.find_map(|cause| self.find(id, shard, cause)))
+        });
+        job.or(Some(stall.cause.at(id)))
+    }
+
+    fn find(&self, id: Id, shard: u32, cause: Cause) -> Option<Blame> {
+        self.all(id, shard, cause).next().map(|_| cause.at(id))
+    }
+
+    fn all(&self, id: Id, shard: u32, cause: Cause) -> impl Iterator<Item = &'a Stall> {
+        self.of(id)
+            .filter(move |stall| (stall.cause, stall.shard) == (cause, Some(shard)))
+    }
+
+    fn of(&self, id: Id) -> impl Iterator<Item = &'a Stall> {
+        let own = self.stalls.iter().filter(move |(member, _)| *member == id);
+        own.map(|(_, stall)| *stall)
+    }
+}

@@ -1,0 +1,109 @@
+//! Causes of delay, each with its text and its remedy.
+
+use serde::{Deserialize, Serialize};
+
+/// Reason for a stall of a member, or for the delay of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Cause {
+    /// A core neither ran nor waited for a CPU.
+    Pause,
+    /// A core was ready to run, without a CPU.
+    Cpu,
+    /// A core ran without polling for I/O.
+    LongTurn,
+    /// A core was never idle.
+    Busy,
+    /// Job that shares the core with requests. It gets the blame for a long turn or a busy core.
+    Checkpoint,
+    /// The same for freeing memory.
+    Compaction,
+    /// The same for a read of many keys.
+    LargeRead,
+    /// A deletion or a revocation took several turns, and later writes waited.
+    LargeDeletion,
+    /// The same for any other write.
+    LargeWrite,
+    /// The log had entries that were not applied.
+    Apply,
+    /// The log had entries that were not durable.
+    Disk,
+    /// The log had entries that were not committed. Only leads to other causes.
+    Commit,
+    /// A peer's response was outstanding.
+    Peer,
+    /// The same for long, while neither member had another stall.
+    Link,
+    /// The shard had no leader that serves.
+    Election,
+    /// A call waited for the memory of clients.
+    Memory,
+    /// A call waited behind other requests.
+    Queue,
+    /// A request was being received, or its response sent.
+    Transfer,
+    /// Also a cause of a later version.
+    #[serde(other)]
+    Unknown,
+}
+
+impl Cause {
+    /// Returns whether a core serves no request during such a stall.
+    pub(crate) fn stops_core(self) -> bool {
+        matches!(self, Cause::Pause | Cause::Cpu | Cause::LongTurn)
+    }
+
+    /// Returns whether many requests go through this wait side by side. A series of short waits then delays none for long.
+    pub(crate) fn is_pipelined(self) -> bool {
+        matches!(self, Cause::Disk | Cause::Commit | Cause::Peer)
+    }
+
+    /// Returns the words that complete "waited for", with the names of the members.
+    pub(crate) fn text(self, member: &str, peer: &str) -> String {
+        match self {
+            Cause::Pause => format!("a pause of {member}"),
+            Cause::Cpu => format!("a CPU for {member}"),
+            Cause::LongTurn => format!("a long turn of {member}"),
+            Cause::Busy => format!("a saturated core of {member}"),
+            Cause::Checkpoint => format!("a checkpoint at {member}"),
+            Cause::Compaction => format!("a compaction at {member}"),
+            Cause::LargeRead => format!("a large read at {member}"),
+            Cause::LargeDeletion => format!("a large deletion at {member}"),
+            Cause::LargeWrite => format!("a large write at {member}"),
+            Cause::Apply => format!("{member} to apply entries"),
+            Cause::Disk => format!("the disk of {member}"),
+            Cause::Peer => format!("a response of {member}"),
+            Cause::Link => format!("the link between {member} and {peer}"),
+            Cause::Election => format!("an election after the leader {member}"),
+            Cause::Memory => format!("the client memory of {member}"),
+            Cause::Queue => format!("other requests at {member}"),
+            Cause::Transfer => format!("the transfer between client and {member}"),
+            Cause::Commit | Cause::Unknown => "an unknown cause".to_owned(),
+        }
+    }
+
+    /// Returns a sentence that says what to do.
+    #[must_use]
+    #[rustfmt::skip]
+    pub fn remedy(self) -> &'static str {
+        match self {
+            Cause::Pause => "Look for a paused virtual machine, a stopped process, or swapping.",
+            Cause::Cpu => "Give the member CPUs of its own, or raise the CPU limit of its container.",
+            Cause::LongTurn => "Look for very large requests with `kontiki ctl top`, and for a lack of memory.",
+            Cause::Busy | Cause::Queue => "Lower the load, or find its source with `kontiki ctl top`.",
+            Cause::Checkpoint => "Leave the shard's core more idle time, or take fewer snapshots.",
+            Cause::Compaction => "Compact more often, in smaller steps.",
+            Cause::LargeRead => "Find the client with `kontiki ctl top`, and have it read in pages.",
+            Cause::LargeDeletion => "Delete fewer keys at a time.",
+            Cause::LargeWrite => "Find the client with `kontiki ctl top`, and split its writes.",
+            Cause::Apply => "Look for large writes and deletions, or give the member a faster CPU.",
+            Cause::Disk => "Check it with `kontiki preflight`.",
+            Cause::Peer => "Check that member with `kontiki explain`, and its link with `kontiki tune`.",
+            Cause::Link => "Check its latency with `kontiki tune`, and look for lost packets.",
+            Cause::Election => "Read that member's log, and check the timeouts with `kontiki tune`.",
+            Cause::Memory => "Send fewer large requests at a time, or raise --memory-budget-bytes.",
+            Cause::Transfer => "Look for large messages, a slow client, or a slow network.",
+            Cause::Commit | Cause::Unknown => "No recorded stall explains them.",
+        }
+    }
+}

@@ -1,0 +1,31 @@
+//! Why a request was slow. Internal to Kontiki, without a stable interface.
+//!
+//! Each member records its own waits, and knows nothing of its peers' reasons. A reader puts the recordings on one
+//! timeline, and follows a request from member to member until it finds a cause. Does no I/O, and reads no clock.
+//!
+//! ```text
+//! cause       the causes, with their texts and remedies
+//! recording   the document that a member serves
+//! retention   what a member keeps, in bounded memory
+//! timeline    the recordings of all members on the reader's clock
+//! blame       the cause of one request
+//! summary     the slowest percent by cause
+//! ```
+
+mod blame;
+mod cause;
+mod recording;
+mod retention;
+mod summary;
+#[cfg(test)]
+mod tests;
+mod timeline;
+
+pub use blame::{Blame, Request, dominant};
+pub use cause::Cause;
+pub use recording::{
+    Class, Id, Leadership, PATH, Recording, SECONDS_MAX, Second, SlowCall, Span, Stages, Stall,
+};
+pub use retention::Retained;
+pub use summary::{Incident, Share, Summary};
+pub use timeline::Timeline;

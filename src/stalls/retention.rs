@@ -1,0 +1,154 @@
+//! What a member keeps of its last minutes. Each second has the same room, so a bad minute displaces no other.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, VecDeque};
+
+use crate::cause::Cause;
+use crate::recording::{Leadership, Recording, SECOND_US, SECONDS_MAX, Second, SlowCall, Stall};
+
+/// Stalls of one second. The shortest are dropped.
+pub(crate) const STALLS_MAX: usize = 48;
+/// Slow calls of one second. The quickest are dropped.
+pub(crate) const CALLS_MAX: usize = 8;
+/// Changes of the leader of one shard.
+const LEADERS_MAX: usize = 128;
+/// Longest gap inside a series of waits.
+const GAP_US_MAX: i64 = 200;
+
+const _: () = assert!(
+    SECONDS_MAX * (STALLS_MAX * size_of::<Stall>() + CALLS_MAX * size_of::<SlowCall>()) < 2 << 20
+);
+
+#[derive(Debug, Default)]
+pub struct Retained {
+    since_us: i64,
+    seconds: VecDeque<(Second, Vec<Stall>, Vec<SlowCall>)>,
+    /// Stalls and calls of the second that has not ended.
+    stalls: Vec<Stall>,
+    calls: Vec<SlowCall>,
+    leaders: BTreeMap<u32, VecDeque<Leadership>>,
+}
+
+impl Retained {
+    #[must_use]
+    pub fn new(now_us: i64) -> Retained {
+        Retained {
+            since_us: now_us,
+            ..Retained::default()
+        }
+    }
+
+    /// Adds a stall. It replaces the reports of the same stall from before its end.
+    pub fn add_stall(&mut self, mut new: Stall) {
+        let recent = self.seconds.iter_mut().rev().take(2);
+        for stalls in recent.map(|kept| &mut kept.1).chain([&mut self.stalls]) {
+            stalls.retain(|old| !absorb(&mut new, old));
+        }
+        self.stalls.push(new);
+        if self.stalls.len() > STALLS_MAX {
+            self.stalls.sort_by_key(|stall| Reverse(worth(stall)));
+            self.stalls.pop();
+        }
+    }
+
+    pub fn add_call(&mut self, mut new: SlowCall) {
+        let length_us = |call: &SlowCall| call.span().length_us();
+        let group = |call: &SlowCall| (call.class, length_us(call).checked_ilog2());
+        if let Some(at) = self.calls.iter().position(|old| group(old) == group(&new)) {
+            let old = self.calls.remove(at);
+            new = SlowCall {
+                count: old.count.saturating_add(new.count),
+                ..std::cmp::max_by_key(old, new, length_us)
+            };
+        }
+        self.calls.push(new);
+        self.calls.sort_by_key(|call| Reverse(length_us(call)));
+        self.calls.truncate(CALLS_MAX);
+    }
+
+    pub fn add_leadership(&mut self, leadership: Leadership) {
+        let changes = self.leaders.entry(leadership.shard).or_default();
+        let state = |change: &Leadership| (change.leader, change.voters);
+        if changes.back().map(state) == Some(state(&leadership)) {
+            return;
+        }
+        if changes.len() == LEADERS_MAX {
+            changes.pop_front();
+        }
+        changes.push_back(leadership);
+    }
+
+    pub fn end_second(&mut self, second: Second) {
+        if self.seconds.len() == SECONDS_MAX
+            && let Some((oldest, ..)) = self.seconds.pop_front()
+        {
+            self.since_us = oldest.end_us;
+        }
+        // The copies have no spare capacity.
+        self.seconds
+            .push_back((second, self.stalls.clone(), self.calls.clone()));
+        self.stalls.clear();
+        self.calls.clear();
+    }
+
+    #[must_use]
+    pub fn last_second(&self) -> Option<&Second> {
+        self.seconds.back().map(|(second, ..)| second)
+    }
+
+    /// Returns what has ended in the last `seconds`, without the member's id and name.
+    #[must_use]
+    pub fn recording(&self, now_us: i64, seconds: usize) -> Recording {
+        let span_us = seconds.min(SECONDS_MAX) as i64 * SECOND_US;
+        let since_us = self.since_us.max(now_us - span_us);
+        let kept = || self.seconds.iter().filter(|kept| kept.0.end_us > since_us);
+        let stalls = kept().flat_map(|kept| &kept.1).chain(&self.stalls);
+        let calls = kept().flat_map(|kept| &kept.2).chain(&self.calls);
+        let leaders = self.leaders.values().flat_map(|changes| {
+            let before = changes.partition_point(|change| change.at_us <= since_us);
+            changes.range(before.saturating_sub(1)..)
+        });
+        let mut leaders: Vec<_> = leaders.copied().collect();
+        leaders.sort_by_key(|change| change.at_us);
+        Recording {
+            since_us,
+            now_us,
+            leaders,
+            seconds: kept().map(|kept| kept.0.clone()).collect(),
+            stalls: stalls
+                .filter(|stall| stall.span.end_us > since_us)
+                .copied()
+                .collect(),
+            calls: calls
+                .filter(|call| call.end_us > since_us)
+                .copied()
+                .collect(),
+            ..Recording::default()
+        }
+    }
+}
+
+/// Extends `new` by `old` if they are the same wait, or a series of similar ones. Returns whether it did.
+fn absorb(new: &mut Stall, old: &Stall) -> bool {
+    let joins = (new.cause, new.shard, new.peer) == (old.cause, old.shard, old.peer)
+        && new.span.begin_us <= old.span.end_us + GAP_US_MAX
+        && old.span.begin_us <= new.span.end_us + GAP_US_MAX
+        && (new.span.begin_us == old.span.begin_us
+            || new.longest_us.checked_ilog2() == old.longest_us.checked_ilog2());
+    if joins {
+        new.span.begin_us = new.span.begin_us.min(old.span.begin_us);
+        new.span.end_us = new.span.end_us.max(old.span.end_us);
+        new.longest_us = new.longest_us.max(old.longest_us);
+    }
+    joins
+}
+
+/// A cause must outlast the waits that it has caused, which are a little longer. Otherwise those would get the blame.
+fn worth(stall: &Stall) -> i64 {
+    let factor = match stall.cause {
+        Cause::Commit | Cause::Peer | Cause::Busy => 1,
+        Cause::Disk => 2,
+        _ => 4,
+    };
+    factor * stall.span.length_us()
+}

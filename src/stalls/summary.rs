@@ -1,0 +1,160 @@
+//! The slowest percent of the members' own calls by cause, and their longest stalls.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+use crate::blame::{Blame, Moment, Request, dominant};
+use crate::cause::Cause;
+use crate::recording::{Class, Id, Stall};
+use crate::timeline::Timeline;
+
+/// Shortest stall that [`Timeline::incidents`] lists.
+const INCIDENT_US_MIN: u32 = 10_000;
+
+/// A member measures a call from the time at which it reads it. So calls lack the member's pauses before that.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct Summary {
+    /// Reads and writes of all members.
+    pub calls: u64,
+    /// The slowest percent of them, from the largest share down. Empty if no call was slow enough to be kept.
+    pub slowest: Vec<Share>,
+    /// Sentences about the largest share, with the remedy.
+    pub advice: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct Share {
+    pub cause: Cause,
+    pub member: Option<String>,
+    /// Words that complete "waited for".
+    pub text: String,
+    pub percent: f64,
+    pub longest_ms: f64,
+}
+
+/// Stalls of one member with one cause. They may have delayed no request.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct Incident {
+    pub cause: Cause,
+    pub member: String,
+    /// Words that complete "waited for".
+    pub text: String,
+    pub longest_ms: f64,
+    /// Time since the end of the longest stall.
+    pub age_seconds: f64,
+}
+
+impl Timeline {
+    #[must_use]
+    pub fn summary(&self) -> Summary {
+        let (mut calls, mut kept) = (0_u64, Vec::new());
+        for (id, member) in &self.members {
+            calls = calls.saturating_add(member.call_count);
+            kept.extend(member.calls.all.iter().map(|call| (*id, call)));
+        }
+        kept.sort_by_cached_key(|(_, call)| Reverse(call.span().length_us()));
+        let (wanted, mut taken) = (calls.div_ceil(100).max(1), 0);
+        let mut groups = BTreeMap::new();
+        for (id, call) in kept {
+            let count = u64::from(call.count).min(wanted - taken);
+            if count > 0 {
+                taken += count;
+                let group = groups.entry(self.blame_call(id, call));
+                group.or_insert((0, call.span().length_us())).0 += count;
+            }
+        }
+        let share = |(blame, (count, longest_us)): (Option<Blame>, (u64, i64))| Share {
+            cause: blame.map_or(Cause::Unknown, |blame| blame.cause),
+            member: blame.map(|blame| self.name(blame.member)),
+            text: self.text(blame),
+            percent: 100.0 * count as f64 / taken as f64,
+            longest_ms: longest_us as f64 / 1e3,
+        };
+        let mut slowest: Vec<_> = groups.into_iter().map(share).collect();
+        slowest.sort_by(|first, second| second.percent.total_cmp(&first.percent));
+        let advice = slowest.first().map(
+            |Share {
+                 cause,
+                 text,
+                 percent,
+                 ..
+             }| {
+                format!(
+                    "{percent:.0} % of the slowest requests waited for {text}. {}",
+                    cause.remedy()
+                )
+            },
+        );
+        Summary {
+            calls,
+            slowest,
+            advice,
+        }
+    }
+
+    /// Returns the longest stall for each member and cause, from the longest down.
+    #[must_use]
+    pub fn incidents(&self, now_us: i64) -> Vec<Incident> {
+        let mut stalls = Vec::new();
+        for (id, member) in &self.members {
+            let long = member
+                .stalls
+                .all
+                .iter()
+                .filter(|stall| stall.longest_us >= INCIDENT_US_MIN);
+            stalls.extend(long.map(|stall| (*id, stall)));
+        }
+        stalls.sort_by_key(|(_, stall)| Reverse(stall.longest_us));
+        let (mut seen, mut incidents) = (Vec::new(), Vec::new());
+        for (id, stall) in stalls {
+            if let Some(blame) = own_blame(id, stall)
+                && !seen.contains(&blame)
+                && !self.is_consequence(id, stall)
+            {
+                seen.push(blame);
+                incidents.push(Incident {
+                    cause: blame.cause,
+                    member: self.name(blame.member),
+                    text: self.text(Some(blame)),
+                    longest_ms: f64::from(stall.longest_us) / 1e3,
+                    age_seconds: (now_us - stall.span.end_us).max(0) as f64 / 1e6,
+                });
+            }
+        }
+        incidents
+    }
+
+    /// Returns whether a stall was long because its core had stopped for another reason.
+    fn is_consequence(&self, id: Id, stall: &Stall) -> bool {
+        let request = Request {
+            member: Some(id),
+            shard: stall.shard,
+            class: Class::Local,
+            span: stall.span,
+        };
+        let stopped = dominant(stall.span, |at_us| {
+            Moment::new(self, &request, at_us).stopped(id)
+        });
+        !matches!(stall.cause, Cause::Pause | Cause::Cpu)
+            && stopped
+                .is_some_and(|blame| blame.cause != stall.cause && holds_up_writes(blame.cause))
+    }
+}
+
+/// Returns `None` for waits that are normal, or have their cause at another member.
+fn own_blame(id: Id, stall: &Stall) -> Option<Blame> {
+    match stall.cause {
+        Cause::Election => stall.peer.map(|former| Cause::Election.at(former)),
+        cause => holds_up_writes(cause).then(|| cause.at(id)),
+    }
+}
+
+fn holds_up_writes(cause: Cause) -> bool {
+    cause.stops_core()
+        || matches!(
+            cause,
+            Cause::Disk | Cause::LargeDeletion | Cause::LargeWrite | Cause::Apply
+        )
+}

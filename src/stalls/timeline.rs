@@ -1,0 +1,135 @@
+//! The recordings of a cluster on the reader's clock, indexed by time.
+
+use std::collections::BTreeMap;
+
+use crate::recording::{Id, Leadership, Recording, SECOND_US, SECONDS_MAX, SlowCall, Span, Stall};
+
+/// Bound for the times of a member, so that no arithmetic on them overflows.
+const TIME_US_MAX: i64 = 1 << 54;
+
+#[derive(Debug, Default)]
+pub struct Timeline {
+    pub(crate) members: BTreeMap<Id, Member>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Member {
+    name: String,
+    recorded: Vec<Span>,
+    /// In the order of time.
+    leaders: Vec<Leadership>,
+    pub(crate) stalls: BySecond<Stall>,
+    pub(crate) calls: BySecond<SlowCall>,
+    pub(crate) call_count: u64,
+}
+
+/// Items with a span.
+#[derive(Debug)]
+pub(crate) struct BySecond<T> {
+    pub(crate) all: Vec<T>,
+    places: BTreeMap<i64, Vec<(Span, usize)>>,
+}
+
+impl Timeline {
+    /// Adds a recording with its [`Recording::offset_us`]. Add the recordings of one member from old to new. They may
+    /// overlap.
+    pub fn add(&mut self, recording: Recording, offset_us: i64) {
+        let shifted = |at_us: i64| {
+            at_us
+                .saturating_add(offset_us)
+                .clamp(-TIME_US_MAX, TIME_US_MAX)
+        };
+        let member = self.members.entry(recording.id).or_default();
+        let known_us = member.recorded.last().map_or(i64::MIN, |span| span.end_us);
+        let end_us = shifted(recording.now_us);
+        let begin_us = shifted(recording.since_us).max(end_us - SECONDS_MAX as i64 * SECOND_US);
+        let recorded = Span { begin_us, end_us };
+        member.name = recording.name;
+        member.recorded.push(recorded);
+        for mut change in recording.leaders {
+            change.at_us = shifted(change.at_us);
+            member.leaders.push(change);
+        }
+        member.leaders.sort_by_key(|change| change.at_us);
+        for mut stall in recording.stalls {
+            stall.span.begin_us = shifted(stall.span.begin_us);
+            stall.span.end_us = shifted(stall.span.end_us);
+            member.stalls.add(stall, stall.span, recorded);
+        }
+        for mut call in recording.calls {
+            call.end_us = shifted(call.end_us);
+            if call.end_us > known_us {
+                member.calls.add(call, call.span(), recorded);
+            }
+        }
+        for second in recording.seconds {
+            if shifted(second.end_us) > known_us {
+                member.call_count = member.call_count.saturating_add(second.calls);
+            }
+        }
+    }
+
+    /// Names a member, which may have no recording.
+    pub fn set_name(&mut self, id: Id, name: &str) {
+        name.clone_into(&mut self.members.entry(id).or_default().name);
+    }
+
+    /// Returns the name of a member, or else its id.
+    #[must_use]
+    pub fn name(&self, id: Id) -> String {
+        match self.members.get(&id) {
+            Some(member) if !member.name.is_empty() => member.name.clone(),
+            _ => id.to_string(),
+        }
+    }
+
+    /// Returns whether a member's recordings cover this time.
+    #[must_use]
+    pub fn covers(&self, id: Id, at_us: i64) -> bool {
+        let covers = |member: &Member| member.recorded.iter().any(|span| span.contains(at_us));
+        self.members.get(&id).is_some_and(covers)
+    }
+}
+
+impl Member {
+    /// Returns the last leader of each shard that this member knew at that time.
+    pub(crate) fn leaders_at(&self, at_us: i64) -> impl Iterator<Item = Leadership> + use<> {
+        let before = self
+            .leaders
+            .iter()
+            .take_while(|change| change.at_us <= at_us);
+        let mut last = BTreeMap::new();
+        last.extend(before.map(|change| (change.shard, *change)));
+        last.into_values()
+    }
+}
+
+impl<T> Default for BySecond<T> {
+    fn default() -> BySecond<T> {
+        BySecond {
+            all: Vec::new(),
+            places: BTreeMap::new(),
+        }
+    }
+}
+
+impl<T> BySecond<T> {
+    fn add(&mut self, item: T, span: Span, recorded: Span) {
+        let first = span
+            .begin_us
+            .max(recorded.end_us - SECONDS_MAX as i64 * SECOND_US);
+        for second in first / SECOND_US..=span.end_us.min(recorded.end_us) / SECOND_US {
+            self.places
+                .entry(second)
+                .or_default()
+                .push((span, self.all.len()));
+        }
+        self.all.push(item);
+    }
+
+    pub(crate) fn at(&self, at_us: i64) -> impl Iterator<Item = &T> {
+        let near = self.places.get(&(at_us / SECOND_US)).into_iter().flatten();
+        near.filter(move |(span, _)| span.contains(at_us))
+            .map(|(_, place)| &self.all[*place])
+    }
+}
