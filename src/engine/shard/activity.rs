@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::event::{LeaseRequest, WriteRequest};
+use crate::base::Index;
 
 /// Declares the kinds of work, each with its description.
 macro_rules! kinds {
@@ -39,6 +40,17 @@ kinds! {
     Migrate = "a step of a migration",
     Read = "a read request",
     Entries = "the apply of log entries",
+}
+
+/// Work that a turn has left unfinished.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Job {
+    /// Write that follows the entry with this index.
+    Write(Kind, Index),
+    Apply,
+    Read,
+    Checkpoint,
+    Reclaim,
 }
 
 /// Work in progress.

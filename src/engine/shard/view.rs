@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::activity::Job;
 use super::cluster::ClusterState;
 use super::event::{Member, Status};
 use super::{LeaderLoss, Shard};
@@ -37,6 +38,23 @@ impl Shard {
             state.heap.has_pass() && !state.holds_writes() && !state.keyspace.holds_compacted();
         !self.is_fenced()
             && (self.has_awaited_work() || self.background_count() > usize::from(can_wait))
+    }
+
+    /// Returns the most urgent job that the next turn continues.
+    #[must_use]
+    pub fn unfinished_job(&self) -> Option<Job> {
+        if self.has_job() {
+            let applied = self.state.keyspace.applied_index();
+            Some(Job::Write(self.requests.work.kind, applied))
+        } else if self.state.applier.has_work() {
+            Some(Job::Apply)
+        } else if self.requests.reads.has_work() {
+            Some(Job::Read)
+        } else if self.storage.checkpoints.has_work() {
+            Some(Job::Checkpoint)
+        } else {
+            self.state.reclaiming.then_some(Job::Reclaim)
+        }
     }
 
     /// Whether a commit is in flight, and no client waits for other work.

@@ -11,6 +11,7 @@ use kontiki_engine::shard::event::{Caller, Request};
 use kontiki_engine::shard::renewal_stream::RenewalStream;
 use kontiki_etcd::api::maintenance::Backup;
 use kontiki_etcd::api::method::{Method, Recipe, Shape};
+use kontiki_stalls::Stages;
 
 use super::backups::{Output, Running};
 use super::large::LargeResponse;
@@ -59,6 +60,10 @@ pub(super) struct Call<S = State> {
     pub(super) began: Instant,
     /// Begin of its wait for memory, or for the shard.
     pub(super) asked: Instant,
+    /// Times at which the shard began to work on it, and at which the response was back. Zero before that response.
+    pub(super) executed: (Instant, Instant),
+    /// Length of its ended waits for memory.
+    pub(super) memory_us: u32,
     pub(super) stall: StallClock,
     /// Bytes counted for it, and their share.
     pub(super) held: (Share, u64),
@@ -80,6 +85,34 @@ impl Call {
             State::Queued(queued) => queued.missing_bytes > 0 && queued.has_window,
             _ => false,
         }
+    }
+
+    /// Ends a wait for memory.
+    pub(super) fn admit(&mut self, now: Instant) {
+        self.memory_us = self.memory_us.saturating_add(micros(self.asked, now));
+        self.asked = now;
+    }
+
+    /// Returns the stages of a call that ends now.
+    pub(super) fn stages(&self, now: Instant) -> Stages {
+        let (begun, answered) = self.executed;
+        let mut stages = Stages {
+            receiving_us: micros(self.began, self.asked).saturating_sub(self.memory_us),
+            memory_us: self.memory_us,
+            ..Stages::default()
+        };
+        let last = match self.state {
+            _ if answered >= self.asked => {
+                stages.queued_us = micros(self.asked, begun);
+                stages.executing_us = micros(begun, answered);
+                &mut stages.sending_us
+            }
+            State::Receiving(_) => &mut stages.receiving_us,
+            State::Queued(_) => &mut stages.memory_us,
+            _ => &mut stages.executing_us,
+        };
+        *last = last.saturating_add(micros(self.asked.max(answered), now));
+        stages
     }
 
     pub(super) fn token_bytes(&self) -> u64 {
@@ -117,11 +150,17 @@ impl<S> Call<S> {
             deadline: self.deadline,
             began: self.began,
             asked: self.asked,
+            executed: self.executed,
+            memory_us: self.memory_us,
             stall: self.stall,
             held: self.held,
             in_line: self.in_line,
         }
     }
+}
+
+fn micros(begin: Instant, end: Instant) -> u32 {
+    u32::try_from(end.since(begin).as_micros()).unwrap_or(u32::MAX)
 }
 
 /// Condition that a call waits for.

@@ -34,6 +34,7 @@ use super::router::{Doorbell, Outbound, Router, Session};
 use super::scrub::Scrubbed;
 use super::tick::Tick;
 use super::timing::Timing;
+use super::waits::Waits;
 use crate::datadir::checkpoint::{CheckpointResponse, CheckpointThread};
 use crate::datadir::log::{LogDone, LogJob, LogWriter};
 use crate::datadir::removed;
@@ -168,6 +169,7 @@ pub struct Turns {
     /// Cores whose mailboxes had no room for their last batch.
     lost: Vec<CoreId>,
     timing: Timing,
+    waits: Waits,
     heap: HeapMeter,
     /// Whether this member has begun to serve clients.
     serving: bool,
@@ -182,6 +184,7 @@ impl Turns {
     #[must_use]
     pub fn new(mut core: ShardCore, peers: Box<dyn Peers>) -> Turns {
         core.shard.report_to(core.stats.activity.clone());
+        core.stats.shard.get_or_init(|| core.shard.id());
         core.shard.set_log_room(core.disk.room_bytes());
         core.shard.set_bulk_limits(BulkLimits {
             waiting_bytes_max: core.client_bytes_max,
@@ -204,6 +207,7 @@ impl Turns {
             offers: Vec::new(),
             lost: Vec::new(),
             timing: Timing::default(),
+            waits: Waits::default(),
             heap: HeapMeter::default(),
             serving: false,
             removal_told: false,
@@ -384,7 +388,9 @@ impl Turns {
         if tick && !is_idle && self.is_between_requests() {
             heap::prefault();
         }
-        self.core.stats.turn_end(self.core.clock.now());
+        let end = self.core.clock.now();
+        self.waits.end_turn(&self.core.shard, tick, now, end);
+        self.core.stats.turn_end(end);
     }
 
     /// Hands in the requests of clients, the responses of other shards and the events of peers.
@@ -599,7 +605,9 @@ impl Turns {
 
     fn hand_in(&mut self, event: Event<'_>, now: Instant, steps: &mut Steps) {
         self.timing.note_event(&event, &self.core.shard, now);
+        let from = self.waits.before_event(&event, &self.core.shard, now);
         self.core.shard.handle(event, now, steps, &mut self.effects);
+        self.waits.after_event(from, &self.core.shard, now);
         self.timing.note_effects(&self.effects, now);
         self.perform();
     }

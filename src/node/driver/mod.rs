@@ -20,3 +20,4 @@ pub mod router;
 pub mod scrub;
 mod tick;
 mod timing;
+mod waits;

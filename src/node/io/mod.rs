@@ -22,6 +22,7 @@ pub mod meters;
 #[expect(unsafe_code, reason = "copies of a mapping, and the SIGBUS handler")]
 pub mod mmap;
 pub mod net;
+mod pauses;
 pub mod placement;
 pub mod pool;
 pub mod preflight;
@@ -33,6 +34,7 @@ mod route;
 mod scheduler;
 pub mod signals;
 pub mod spread;
+pub mod stalls;
 pub mod stats;
 pub mod systemd;
 pub mod topology;

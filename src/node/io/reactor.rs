@@ -140,6 +140,15 @@ impl Installed {
         Ok(Installed { woken: Vec::new() })
     }
 
+    /// Returns the shortest timeout that is cheap to set for each wait.
+    pub(super) fn cheap_timeout_min(&self) -> Duration {
+        with(|reactor| match reactor.poller {
+            // Beyond the next tick of most kernels, so the hardware's timer stays as it is.
+            Poller::Ring(_) => Duration::from_millis(5),
+            Poller::Epoll(_) => epoll::COARSE_MIN,
+        })
+    }
+
     /// Returns the deadline of the next timer.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         with(|reactor| reactor.deadlines.first().map(|(deadline, _)| *deadline))

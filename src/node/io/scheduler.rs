@@ -32,7 +32,9 @@ use rustix::event::{EventfdFlags, eventfd};
 use super::backend::Backend;
 use super::clock::Clock;
 use super::executor::Queue;
+use super::pauses::{CoreThread, Pauses};
 use super::reactor;
+use super::stalls;
 use super::stats::CoreStats;
 
 /// Interval of glommio's preemption timer.
@@ -266,12 +268,18 @@ impl Executor {
                 .make()
                 .map_err(|error| io::Error::other(error.to_string()))
         });
+        let clock = Clock::new();
+        let pauses = stalls::is_enabled().then(|| {
+            let thread = CoreThread::new(Arc::clone(&settings.stats));
+            Pauses::new(thread, reactor.cheap_timeout_min(), clock.now())
+        });
         Ok(Executor {
             glommio: glommio.transpose()?,
             waiter: Waiter {
                 reactor,
                 remote,
-                clock: Clock::new(),
+                clock,
+                pauses,
                 settings,
             },
         })
@@ -292,6 +300,7 @@ struct Waiter {
     reactor: reactor::Installed,
     remote: Arc<Remote>,
     clock: Clock,
+    pauses: Option<Pauses<CoreThread>>,
     settings: Settings,
 }
 
@@ -338,14 +347,20 @@ impl Waiter {
     }
 
     /// Collects I/O after the slice that began at `woke`. An idle core sleeps until there is any. Returns the time.
-    fn wait(&self, woke: Instant, is_idle: bool) -> Instant {
+    fn wait(&mut self, woke: Instant, is_idle: bool) -> Instant {
         let stats = &self.settings.stats;
         let began = self.clock.now();
         stats.note_progress(began.since(woke));
-        let deadline = self.reactor.next_deadline();
+        if let Some(pauses) = &mut self.pauses {
+            pauses.slice(woke, began);
+        }
+        let mut deadline = self.reactor.next_deadline();
         if !is_idle || deadline.is_some_and(|deadline| deadline <= began) {
             self.reactor.wait(began, Some(began));
             return began;
+        }
+        if let Some(pauses) = &mut self.pauses {
+            deadline = pauses.begin_sleep(began, deadline);
         }
         stats.fall_idle(began, deadline);
         self.remote.is_asleep.store(true, Ordering::Relaxed);
@@ -356,6 +371,9 @@ impl Waiter {
         self.remote.is_asleep.store(false, Ordering::Relaxed);
         let now = self.clock.now();
         stats.end_idle(now);
+        if let Some(pauses) = &mut self.pauses {
+            pauses.end_sleep(began, deadline, now);
+        }
         // A late timer shows that the core had no CPU.
         stats.note_progress(deadline.map_or(Duration::ZERO, |deadline| now.since(deadline)));
         now

@@ -3,12 +3,13 @@
 //! The core writes them; the watchdog and the metrics read them from other threads. Reading does not disturb the core,
 //! because nothing is locked.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use crossbeam::utils::CachePadded;
-use kontiki_engine::base::Instant;
 use kontiki_engine::base::limits::{CORE_FROZEN, TURN_MAX};
+use kontiki_engine::base::{Instant, ShardId};
 use kontiki_engine::shard::activity::Activity;
 use rustix::process::Pid;
 
@@ -24,6 +25,8 @@ pub struct CoreStats {
     untaken_freeze: AtomicU64,
     /// Work in progress of the core's shards.
     pub activity: Activity,
+    /// First shard on this core, once it runs.
+    pub shard: OnceLock<ShardId>,
 }
 
 #[derive(Debug, Default)]

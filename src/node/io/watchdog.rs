@@ -8,6 +8,7 @@
 //! paused machine, would look stuck.
 
 use std::fmt;
+use std::fs::File;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{JoinHandle, park_timeout};
@@ -17,6 +18,7 @@ use kontiki_engine::base::limits::CORE_STUCK;
 
 use super::clock::Clock;
 use super::fatal::fatal;
+use super::pauses::Account;
 use super::stats::CoreStats;
 
 /// Pause between two looks.
@@ -133,10 +135,8 @@ impl Watched {
 fn cpu_wait(stats: &CoreStats) -> Option<Duration> {
     let thread = stats.thread()?;
     let path = format!("/proc/self/task/{}/schedstat", thread.as_raw_nonzero());
-    let text = std::fs::read_to_string(path).ok()?;
-    // Nanoseconds on a CPU, nanoseconds waiting for one, times scheduled.
-    let nanos = text.split_whitespace().nth(1)?.parse().ok()?;
-    Some(Duration::from_nanos(nanos))
+    let account = Account::read(&File::open(path).ok()?)?;
+    Some(Duration::from_nanos(account.waited))
 }
 
 /// Freezes of one core since the last report.

@@ -16,7 +16,6 @@ use super::advice::histogram::Histogram;
 use super::advice::metrics::Metrics as Series;
 use super::advice::timeouts::{Delays, SHARES};
 use super::metrics::Metrics;
-use super::sampler::{Sampler, Totals};
 use crate::driver::elections::{ELECTIONS_MAX, Election, UNREAD};
 
 /// Input that a core has collected.
@@ -26,7 +25,7 @@ pub(crate) struct Gathered {
     pub(crate) figures: Vec<(ShardId, Figures)>,
     /// Reason why this member has no vote.
     pub(crate) complaint: Option<String>,
-    pub(crate) totals: Totals,
+    pub(crate) wall: Duration,
     pub(crate) prefixes: Vec<String>,
 }
 
@@ -35,7 +34,6 @@ pub(crate) struct Gathered {
 pub struct Console {
     /// `--election-timeout`.
     election_timeout: Duration,
-    sampler: Mutex<Sampler>,
     /// Newest first.
     elections: Mutex<VecDeque<Election>>,
 }
@@ -45,7 +43,6 @@ impl Console {
     pub fn new(election_timeout: Duration) -> Console {
         Console {
             election_timeout,
-            sampler: Mutex::default(),
             elections: Mutex::default(),
         }
     }
@@ -57,8 +54,7 @@ impl Console {
         let facts = facts(&gathered, root, metrics);
         let total =
             |of: fn(&Figures) -> u64| figures.iter().map(|(_, shard)| of(shard)).sum::<u64>();
-        let time_ms = gathered.totals.wall.as_millis() as u64;
-        let mut sampler = self.sampler.lock().unwrap_or_else(PoisonError::into_inner);
+        let time_ms = gathered.wall.as_millis() as u64;
         Some(json!({
             "time_ms": time_ms,
             "version": env!("CARGO_PKG_VERSION"),
@@ -84,7 +80,7 @@ impl Console {
             "timeout_source": root.timeouts.source.to_string(),
             "delays": delays(&facts.metrics, own),
             "elections": self.elections(),
-            "sample": sampler.sample(gathered.totals, metrics),
+            "sample": metrics.last_second(),
         }))
     }
 

@@ -1,14 +1,16 @@
-//! Durations of one core's reads and writes, precise enough for percentiles.
+//! Durations of one core's reads and writes, precise enough for percentiles, and the stages of its slowest calls.
 //!
-//! The core records them only while a console is open; otherwise a call costs one comparison.
-//! The core never waits for the lock.
+//! The core never waits for the lock. A call that ends while a reader holds it is not recorded.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use hdrhistogram::Histogram;
-use kontiki_engine::base::Instant;
+use kontiki_engine::base::{Instant, ShardId};
 use kontiki_etcd::api::method::Method;
+use kontiki_stalls::{Class, SlowCall, Stages};
+
+use crate::io::stalls;
 
 /// Methods that count as reads, and those that count as writes.
 pub(super) const CLASSES: [&[Method]; 2] = [
@@ -18,48 +20,100 @@ pub(super) const CLASSES: [&[Method]; 2] = [
 /// Longer calls are recorded with this duration.
 const DURATION_MICROS_MAX: u64 = 60_000_000;
 const SIGNIFICANT_DIGITS: u8 = 2;
+/// A call is slow from two to this power in microseconds, which is about the shortest recorded stall.
+const SLOW_POWER: u32 = 11;
+const POWERS: usize = (DURATION_MICROS_MAX.ilog2() + 1 - SLOW_POWER) as usize;
 
 /// Microseconds of the calls in each of the [`CLASSES`].
-pub(super) type Recorded = [Histogram<u64>; CLASSES.len()];
+pub(super) type Durations = [Histogram<u32>; CLASSES.len()];
 
 #[derive(Debug, Default)]
-pub(crate) struct Latencies {
-    /// Time up to which calls are recorded.
-    wanted_until: AtomicU64,
-    recorded: Mutex<Option<Box<Recorded>>>,
+pub(crate) struct Latencies(Mutex<Option<Box<Recorded>>>);
+
+/// Made for the first call of a core.
+#[derive(Debug)]
+struct Recorded {
+    durations: Durations,
+    /// The slowest call with its microseconds, by class and power of two.
+    slowest: [[Option<(u64, SlowCall)>; POWERS]; CLASSES.len()],
 }
 
 impl Latencies {
+    /// Records a call. `details` returns its shard, its stages and its end.
     #[inline]
-    pub(crate) fn observe(&self, method: Method, began: Instant, now: Instant) {
-        if now.0 < self.wanted_until.load(Ordering::Relaxed) {
-            self.record(method, now.since(began).as_micros() as u64);
+    pub(crate) fn observe(
+        &self,
+        method: Method,
+        took: Duration,
+        details: impl FnOnce() -> (ShardId, Stages, Instant),
+    ) {
+        let Some(class) = CLASSES.iter().position(|class| class.contains(&method)) else {
+            return;
+        };
+        let Ok(mut recorded) = self.0.try_lock() else {
+            return;
+        };
+        let recorded = recorded.get_or_insert_with(Recorded::new);
+        let micros = DURATION_MICROS_MAX.min(took.as_micros() as u64);
+        recorded.durations[class].saturating_record(micros);
+        let Some(power) = (micros >> SLOW_POWER).checked_ilog2() else {
+            return;
+        };
+        match &mut recorded.slowest[class][power as usize] {
+            Some((longest, call)) if micros <= *longest => {
+                call.count = call.count.saturating_add(1)
+            }
+            slowest => {
+                let (shard, stages, end) = details();
+                let call = SlowCall {
+                    class: [Class::Read, Class::Write][class],
+                    shard: shard.0,
+                    end_us: stalls::micros(end),
+                    count: slowest.map_or(1, |(_, call)| call.count.saturating_add(1)),
+                    stages,
+                };
+                *slowest = Some((micros, call));
+            }
         }
     }
 
-    #[cold]
-    fn record(&self, method: Method, micros: u64) {
-        // A call that ends during `take` is not recorded.
-        if let Some(class) = CLASSES.iter().position(|class| class.contains(&method))
-            && let Ok(mut recorded) = self.recorded.try_lock()
-            && let Some(recorded) = &mut *recorded
-        {
-            recorded[class].saturating_record(micros);
+    /// Moves the durations to `all`. Must not run on a core.
+    pub(super) fn take_durations(&self, all: &mut Durations) {
+        let mut recorded = self.lock();
+        let own = recorded
+            .iter_mut()
+            .flat_map(|recorded| &mut recorded.durations);
+        for (own, all) in own.zip(all).filter(|(own, _)| !own.is_empty()) {
+            all.add(&*own).expect("all histograms have the same bounds");
+            own.reset();
         }
     }
 
-    /// Returns the durations since the last call, and has the core record up to `until`. Must not run on a core.
-    pub(super) fn take(&self, until: Instant) -> Option<Box<Recorded>> {
-        let fresh = Box::new(empty());
-        self.wanted_until.store(until.0, Ordering::Relaxed);
-        let recorded = self.recorded.lock();
-        recorded
-            .unwrap_or_else(PoisonError::into_inner)
-            .replace(fresh)
+    /// Returns the slowest calls since the last time. Must not run on a core.
+    pub(super) fn take_slowest(&self) -> Vec<SlowCall> {
+        let mut recorded = self.lock();
+        let slots = recorded
+            .iter_mut()
+            .flat_map(|recorded| recorded.slowest.as_flattened_mut());
+        slots.filter_map(|slot| Some(slot.take()?.1)).collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Box<Recorded>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-pub(super) fn empty() -> Recorded {
+impl Recorded {
+    #[cold]
+    fn new() -> Box<Recorded> {
+        Box::new(Recorded {
+            durations: empty(),
+            slowest: Default::default(),
+        })
+    }
+}
+
+pub(super) fn empty() -> Durations {
     CLASSES.map(|_| {
         Histogram::new_with_max(DURATION_MICROS_MAX, SIGNIFICANT_DIGITS).expect("valid bounds")
     })
@@ -69,20 +123,33 @@ pub(super) fn empty() -> Recorded {
 mod tests {
     use super::*;
 
-    /// Goal: reads and writes are recorded apart, and only while they are wanted.
+    /// Goal: reads and writes are recorded apart, and the slowest call of each power of two stands for the others.
     #[test]
-    fn records_on_demand() {
+    fn records_classes_and_slow_calls() {
         let latencies = Latencies::default();
-        let observe =
-            |method, micros: u64| latencies.observe(method, Instant(0), Instant(micros * 1_000));
-        observe(Method::Put, 7);
-        assert!(latencies.take(Instant(100_000)).is_none());
-        observe(Method::Range, 20);
-        observe(Method::Txn, 30);
-        observe(Method::Watch, 40);
-        observe(Method::Put, 100);
-        let recorded = latencies.take(Instant(0)).expect("it was wanted");
-        let found = recorded.map(|class| (class.len(), class.max()));
-        assert_eq!(found, [(1, 20), (1, 30)]);
+        for (method, micros) in [
+            (Method::Range, 20),
+            (Method::Watch, 5_000),
+            (Method::Txn, 5_000),
+            (Method::Put, 7_000),
+            (Method::Put, 6_000),
+            (Method::Range, 3_600_000_000),
+        ] {
+            let details = || (ShardId::ROOT, Stages::default(), Instant(micros * 1_000));
+            latencies.observe(method, Duration::from_micros(micros), details);
+        }
+        let mut all = empty();
+        latencies.take_durations(&mut all);
+        latencies.take_durations(&mut all);
+        assert_eq!(all.map(|class| class.len()), [2, 3]);
+        let slowest = latencies.take_slowest().into_iter();
+        let found: Vec<_> = slowest
+            .map(|call| (call.class, call.end_us, call.count))
+            .collect();
+        assert_eq!(
+            found,
+            [(Class::Read, 3_600_000_000, 1), (Class::Write, 7_000, 3)]
+        );
+        assert_eq!(latencies.take_slowest(), []);
     }
 }

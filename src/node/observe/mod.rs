@@ -5,7 +5,8 @@
 //! partial_calls      the same for calls that cover only one shard
 //! observer           requests with their responses       -> audit, busy
 //! metrics            the page /metrics
-//! console            the state that the console shows    -> sampler, latencies
+//! recording          the last ten minutes                -> sampler, latencies
+//! console            the state that the console shows
 //! advice             findings and timeouts, from metrics
 //! status_port        /health and /metrics of the TCP gateway and of a continuous backup
 //! ```
@@ -20,5 +21,6 @@ pub(crate) mod metrics;
 pub(crate) mod notes;
 pub(crate) mod observer;
 pub(crate) mod partial_calls;
-pub(crate) mod sampler;
+mod recording;
+mod sampler;
 pub mod status_port;

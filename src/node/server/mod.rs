@@ -247,6 +247,10 @@ pub fn run(config: Config) -> Result<(), ServerError> {
         draining: Countdown::new(cpus.len()),
         systemd: systemd.clone(),
     });
+    let metrics = &shared.edge.metrics;
+    metrics
+        .start_recording(shared.identity.member, &config.name)
+        .map_err(system("start a thread"))?;
     let mut upkeep = upkeep::start(&config, &directory, &identity, &shared)?;
     let mut places = Vec::new();
     let mailboxes = received.into_iter().zip(arrived).zip(stopped);

@@ -22,6 +22,8 @@ pub(crate) enum Route {
     Version,
     /// `/debug/vars`.
     Variables,
+    /// The recording of this many seconds.
+    Stalls(usize),
     /// `/health`.
     Health {
         /// Alarms that do not count, by name.
@@ -208,6 +210,18 @@ pub(crate) fn route(method: &str, path: &str, query: Option<&str>) -> Route {
         "/metrics" => Route::Metrics,
         "/version" => get(Route::Version),
         "/debug/vars" => get(Route::Variables),
+        kontiki_stalls::PATH => get(match values(&parameters, "seconds").first() {
+            Some(text) => text.parse().map_or_else(
+                |_| {
+                    Route::Page(Page::plain(
+                        400,
+                        "seconds must be a whole number\n".to_owned(),
+                    ))
+                },
+                Route::Stalls,
+            ),
+            None => Route::Stalls(kontiki_stalls::SECONDS_MAX),
+        }),
         "/health" => get(Route::Health {
             exclude: values(&parameters, "exclude"),
             serializable: values(&parameters, "serializable")
@@ -433,6 +447,10 @@ mod tests {
         );
         assert_eq!(page("PUT", "/version").0, 405);
         assert_eq!(page("GET", "/nothing").0, 404);
+        let stalls = |query| route("GET", "/debug/stalls", query);
+        assert_eq!(stalls(None), Route::Stalls(600));
+        assert_eq!(stalls(Some("seconds=7")), Route::Stalls(7));
+        assert!(matches!(stalls(Some("seconds=-1")), Route::Page(page) if page.status == 400));
         assert_eq!(page("GET", "/livez/linearizable_read").0, 404);
         assert_eq!(page("GET", "/readyzz").0, 404);
         assert_eq!(

@@ -177,6 +177,7 @@ impl Pages {
                 Err(status) => http::unavailable_page(&status),
             },
             Route::Metrics => http::metrics_page(self.metrics().await),
+            Route::Stalls(seconds) => self.stalls(seconds).await,
             Route::Health {
                 exclude,
                 serializable,
@@ -227,6 +228,15 @@ impl Pages {
             self.edge.identity.member,
         );
         SCRAPES.run(move || metrics.page(own, &figures)).await.ok()
+    }
+
+    async fn stalls(&self, seconds: usize) -> Page {
+        let metrics = Arc::clone(&self.edge.config.metrics);
+        let text = SCRAPES.run(move || serde_json::to_string(&metrics.recording(seconds)));
+        match text.await {
+            Ok(text) => Page::json(200, text.expect("a recording has no maps")),
+            Err(_) => http::unavailable_page(&status::TOO_MANY_REQUESTS),
+        }
     }
 
     /// Returns the reason why this member is not healthy, if it is not.

@@ -311,6 +311,8 @@ impl<S: Sink> Calls<S> {
             has_begun: false,
             began: self.now,
             asked: self.now,
+            executed: Default::default(),
+            memory_us: 0,
             stall: StallClock::started(self.now),
             held: (Share::Calls, 0),
             in_line: false,
@@ -647,7 +649,8 @@ impl<S: Sink> Calls<S> {
                 self.edge
                     .notes
                     .stages(method, answer.result.is_ok(), stages, address);
-                self.calls[slot as usize].message = None;
+                let call = &mut self.calls[slot as usize];
+                (call.message, call.executed) = (None, (begun, self.now));
                 let response = match answer.result {
                     Ok(response) => response,
                     Err(Refusal::TooManyRequests) => return self.refuse(slot, SHARD_FULL),
@@ -748,7 +751,9 @@ impl<S: Sink> Calls<S> {
         self.renewal_streams -= usize::from(call.method == Method::LeaseKeepAlive);
         let (method, took) = (call.method, self.now.since(call.began));
         let core = self.edge.counters();
-        core.latencies.observe(method, call.began, self.now);
+        core.latencies.observe(method, took, || {
+            (call.shard, call.stages(self.now), self.now)
+        });
         let counters = core.of(method);
         count(&counters.handled[code as usize]);
         counters.durations[usize::from(code == Code::Ok)].observe(took);

@@ -356,7 +356,7 @@ impl<S: Sink> Calls<S> {
         let State::Queued(queued) = std::mem::replace(&mut call.state, State::Waiting) else {
             unreachable!("a call leaves its queue when it ends");
         };
-        call.asked = self.now;
+        call.admit(self.now);
         let (method, message) = (call.method, call.message.clone());
         self.leave_queue(&queued);
         if share != Share::Writes || size > 0 {

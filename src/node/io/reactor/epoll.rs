@@ -18,7 +18,7 @@ use super::{Event, Token};
 /// Events of one wait. Further ones stay with the kernel.
 const EVENTS_MAX: usize = 1_024;
 /// Shortest wait that may end a millisecond late.
-const COARSE_MIN: Duration = Duration::from_millis(10);
+pub(super) const COARSE_MIN: Duration = Duration::from_millis(10);
 /// Longest wait. The call takes a 32-bit number of milliseconds.
 const WAIT_MAX: Duration = Duration::from_hours(1);
 

@@ -24,6 +24,7 @@ use prometheus::{HistogramOpts, HistogramVec, TextEncoder};
 use self::calls::CallSeries;
 pub(crate) use self::rare::RARE;
 use super::counters::{Counter, EdgeCounters};
+use super::recording::Recent;
 use crate::budget::{ClientMemory, Share};
 use crate::io::backend::Backend;
 use crate::io::meters::{METERS, register};
@@ -53,6 +54,7 @@ pub struct Metrics {
     is_extensive: bool,
     /// Start of the process, since the Unix epoch.
     pub(crate) started: Duration,
+    pub(super) recent: Recent,
 }
 
 /// Type, name, help and value of a series.
@@ -70,6 +72,7 @@ impl Metrics {
             client_memory: Arc::default(),
             is_extensive,
             started,
+            recent: Recent::default(),
         }
     }
 

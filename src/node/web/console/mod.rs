@@ -18,7 +18,6 @@ use crate::calls::ask::ShardClient;
 use crate::calls::edge::Edge;
 use crate::observe::console::{Console, Gathered};
 use crate::observe::observer::Source;
-use crate::observe::sampler::Totals;
 use crate::wire::grpc::Token;
 
 const HTML: &str = "text/html; charset=utf-8";
@@ -99,7 +98,7 @@ async fn state_page(
         figures: pages.figures().await,
         // A linearizable read would delay the state just when the leader is lost.
         complaint: pages.check(Check::NonLearner).await.err(),
-        totals: Totals::read(&edge.config.metrics, edge.clock.now(), edge.clock.wall()),
+        wall: edge.clock.wall(),
         prefixes: edge.config.prefixes.texts().to_vec(),
     };
     let (console, metrics) = (Arc::clone(console), Arc::clone(&edge.config.metrics));

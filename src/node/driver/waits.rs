@@ -1,0 +1,211 @@
+//! Measures the waits of a shard for its disk, its peers, its jobs and a leader, and reports the long ones.
+//!
+//! Only reads the shard. The cost is per turn, whatever the number of requests.
+
+use std::time::Duration;
+
+use kontiki_engine::base::{Index, Instant, MemberId};
+use kontiki_engine::raft::Body;
+use kontiki_engine::shard::Shard;
+use kontiki_engine::shard::activity::{Job, Kind};
+use kontiki_engine::shard::event::{Event, PeerMessage};
+use kontiki_stalls::{Cause, Id, Leadership, Stall};
+
+use crate::io::stalls::{self, Report, STALL_MIN};
+
+/// Shortest wait for a single peer that is reported. A spare follower gets its entries later on purpose.
+const PEER_WAIT_MIN: Duration = Duration::from_millis(10);
+/// Age from which a wait is reported at each tick, before its end.
+const OPEN_WAIT_MIN: Duration = Duration::from_millis(200);
+
+#[derive(Default)]
+pub(super) struct Waits {
+    disk: Probe,
+    commit: Probe,
+    /// The other voters, while this member leads.
+    followers: Vec<(MemberId, Probe)>,
+    job: Option<(Job, Instant)>,
+    /// Last leader that has served, with the number of membership changes.
+    leadership: Option<(MemberId, u64)>,
+    /// Time of the last sign that it serves.
+    led_at: Instant,
+    lacks_leader: bool,
+}
+
+/// Follows one entry at a time, from its append until an index reaches it.
+#[derive(Default)]
+struct Probe(Option<(Index, Instant)>);
+
+impl Probe {
+    /// Returns the beginning of a wait that has ended.
+    fn follow(&mut self, reached: Index, last: Index, now: Instant) -> Option<Instant> {
+        // The entry may have been truncated.
+        let ended = self.0.take_if(|(index, _)| last.min(*index) <= reached);
+        if self.0.is_none() && reached < last {
+            self.0 = Some((last, now));
+        }
+        ended.map(|(_, since)| since)
+    }
+
+    fn since(&self) -> Option<Instant> {
+        self.0.map(|(_, since)| since)
+    }
+}
+
+impl Waits {
+    /// Returns the member that an event is from, if the event may complete a commit.
+    pub(super) fn before_event(
+        &mut self,
+        event: &Event<'_>,
+        shard: &Shard,
+        now: Instant,
+    ) -> Option<MemberId> {
+        match event {
+            Event::CommitDurable(_) => Some(shard.raft().id()),
+            Event::Peer {
+                from,
+                message: PeerMessage::Raft { message, .. },
+                ..
+            } => {
+                if self.leader() == Some(*from) && !self.lacks_leader {
+                    self.led_at = now;
+                } else if let Body::HeartbeatResponse(response) = &message.body
+                    && message.term == shard.raft().term()
+                    && self.followers.iter().any(|(id, _)| id == from)
+                {
+                    report(shard, Cause::Peer, Some(*from), Some(response.sent), now);
+                }
+                // A follower may learn of a commit late, if none of its clients waits.
+                (!self.followers.is_empty()).then_some(*from)
+            }
+            _ => None,
+        }
+    }
+
+    /// Takes the result of [`Waits::before_event`], once the shard has handled the event.
+    pub(super) fn after_event(&mut self, from: Option<MemberId>, shard: &Shard, now: Instant) {
+        let raft = shard.raft();
+        let since = self.commit.follow(raft.commit(), raft.last_index(), now);
+        report(shard, Cause::Commit, from, from.and(since), now);
+    }
+
+    pub(super) fn end_turn(&mut self, shard: &Shard, is_tick: bool, begin: Instant, end: Instant) {
+        let (raft, last) = (shard.raft(), shard.raft().last_index());
+        self.follow_leader(shard, begin);
+        let since = self.disk.follow(shard.log().durable_index(), last, begin);
+        report(shard, Cause::Disk, None, since, begin);
+        for (id, probe) in &mut self.followers {
+            let matched = raft.progress(*id).map_or(last, |progress| progress.matched);
+            report(
+                shard,
+                Cause::Peer,
+                Some(*id),
+                probe.follow(matched, last, begin),
+                begin,
+            );
+        }
+        let job = shard.unfinished_job();
+        if job != self.job.map(|(job, _)| job)
+            && let Some((ended, since)) =
+                std::mem::replace(&mut self.job, job.map(|job| (job, begin)))
+        {
+            report(shard, cause_of(ended), None, Some(since), end);
+        }
+        if is_tick {
+            self.report_open(shard, begin);
+        }
+    }
+
+    fn leader(&self) -> Option<MemberId> {
+        self.leadership.map(|(leader, _)| leader)
+    }
+
+    fn follow_leader(&mut self, shard: &Shard, now: Instant) {
+        let (raft, former) = (shard.raft(), self.leader());
+        let leads = raft.leader() == Some(raft.id());
+        let is_new = self.lacks_leader || raft.leader() != former;
+        let serves =
+            !leads || raft.transfer_target().is_none() && (!is_new || raft.has_committed_in_term());
+        if former == Some(raft.id()) && !self.lacks_leader {
+            self.led_at = now;
+        }
+        let Some(leader) = raft.leader().filter(|_| serves) else {
+            self.lacks_leader = true;
+            return;
+        };
+        if is_new {
+            report(
+                shard,
+                Cause::Election,
+                former,
+                former.and(Some(self.led_at)),
+                now,
+            );
+            (self.lacks_leader, self.led_at) = (false, now);
+        }
+        let leadership = Some((leader, shard.membership_changes()));
+        if std::mem::replace(&mut self.leadership, leadership) != leadership {
+            let voters = &raft.membership().voters;
+            let others = voters.iter().filter(|id| leads && **id != leader);
+            self.followers = others.map(|id| (*id, Probe::default())).collect();
+            stalls::report(Report::Leadership(Leadership {
+                at_us: stalls::micros(now),
+                shard: shard.id().0,
+                leader: Id(leader.0),
+                voters: voters.len(),
+            }));
+        }
+    }
+
+    fn report_open(&self, shard: &Shard, now: Instant) {
+        let open = |cause, peer, since: Option<Instant>| {
+            let since = since.filter(|since| now.since(*since) >= OPEN_WAIT_MIN);
+            report(shard, cause, peer, since, now);
+        };
+        open(Cause::Disk, None, self.disk.since());
+        for (id, probe) in &self.followers {
+            open(Cause::Peer, Some(*id), probe.since());
+        }
+        if let Some((job, since)) = self.job {
+            open(cause_of(job), None, Some(since));
+        }
+        if self.lacks_leader && self.leadership.is_some() {
+            open(Cause::Election, self.leader(), Some(self.led_at));
+        }
+    }
+}
+
+fn cause_of(job: Job) -> Cause {
+    match job {
+        Job::Write(Kind::DeleteRange | Kind::LeaseRevoke, _) => Cause::LargeDeletion,
+        Job::Write(..) => Cause::LargeWrite,
+        Job::Apply => Cause::Apply,
+        Job::Read => Cause::LargeRead,
+        Job::Checkpoint => Cause::Checkpoint,
+        Job::Reclaim => Cause::Compaction,
+    }
+}
+
+/// Reports a wait, if there was one and it was long.
+#[inline]
+fn report(
+    shard: &Shard,
+    cause: Cause,
+    peer: Option<MemberId>,
+    since: Option<Instant>,
+    now: Instant,
+) {
+    let length_min = match cause {
+        Cause::Peer => PEER_WAIT_MIN,
+        _ => STALL_MIN,
+    };
+    if let Some(since) = since
+        && now >= since + length_min
+    {
+        stalls::report(Report::Stall(Stall {
+            shard: Some(shard.id().0),
+            peer: peer.map(|peer| Id(peer.0)),
+            ..stalls::between(cause, since, now)
+        }));
+    }
+}
