@@ -3,4 +3,5 @@
 pub(crate) mod cobra;
 pub(crate) mod flags;
 pub(crate) mod keys;
+pub(crate) mod stalls;
 pub(crate) mod watches;

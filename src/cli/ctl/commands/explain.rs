@@ -1,4 +1,4 @@
-//! `explain`: why a member is not ready, and what to do.
+//! `explain`: why a member is not ready, why requests were slow, and what to do.
 //!
 //! Asks only for facts that a member knows without a majority. So the alarms come from its status and its pages, and
 //! its peers from its metrics and from a connection to each.
@@ -11,22 +11,41 @@ use kontiki_etcd::api::pb::etcdserverpb::{Member, MemberListRequest, StatusReque
 use kontiki_node::client::{Client, ClientError, in_parallel, shown};
 use kontiki_node::observe::advice::findings::{Facts, Finding, finding};
 use kontiki_node::observe::advice::metrics::Metrics;
+use kontiki_stalls::{Incident, SECONDS_MAX, Summary};
 use serde_json::{Value, json};
 
 use super::endpoint::read_with_majority;
+use crate::connect::stalls::Recordings;
 use crate::ctl::output::{Format, Printer};
 use crate::terminal::failure::{EXIT_ERROR, Failure, Outcome};
 use crate::terminal::{print, print_line};
+
+/// Rows of each table in the text.
+const ROWS_MAX: usize = 6;
 
 #[derive(Args)]
 pub(crate) struct Explain {
     /// All members of the cluster
     #[arg(long)]
     cluster: bool,
+    /// Explain the slow requests of this many past seconds
+    #[arg(long, default_value_t = SECONDS_MAX as u16, value_parser = clap::value_parser!(u16).range(1..=SECONDS_MAX as i64))]
+    seconds: u16,
+}
+
+/// Slow requests and stalls of the whole cluster.
+#[derive(serde::Serialize)]
+struct Latency {
+    seconds: i64,
+    #[serde(flatten)]
+    summary: Summary,
+    stalls: Vec<Incident>,
+    unrecorded_members: Vec<String>,
 }
 
 struct Report {
     endpoint: String,
+    is_connected: bool,
     /// Reasons why the member is not ready.
     problems: Vec<Finding>,
     warnings: Vec<Finding>,
@@ -34,13 +53,27 @@ struct Report {
 
 impl Explain {
     pub(super) fn run(self, mut client: Client, out: Printer) -> Outcome {
-        let reports = in_parallel(&mut client.split(self.cluster)?, Report::of);
+        let mut members = client.split(self.cluster)?;
+        let reports = in_parallel(&mut members, Report::of);
+        let connected = members
+            .into_iter()
+            .zip(&reports)
+            .filter(|(_, report)| report.is_connected);
+        let mut connected: Vec<_> = connected.map(|(member, _)| member).collect();
+        let latency = Recordings::fetch(&mut connected, self.seconds.into()).map(Latency::of);
         match out.format {
-            Format::Simple => print(reports.iter().map(Report::text).collect::<String>())?,
+            Format::Simple => {
+                let texts = reports.iter().map(Report::text);
+                print(
+                    texts
+                        .chain(latency.as_ref().map(Latency::text))
+                        .collect::<String>(),
+                )?;
+            }
             Format::Json => print_line(
                 reports
                     .iter()
-                    .map(Report::json)
+                    .map(|report| report.json(latency.as_ref()))
                     .collect::<Value>()
                     .to_string(),
             )?,
@@ -55,7 +88,9 @@ impl Explain {
 
 impl Report {
     fn of(member: &mut Client) -> Report {
-        let (problems, warnings) = match gather(member) {
+        let facts = gather(member);
+        let is_connected = facts.is_ok();
+        let (problems, warnings) = match facts {
             Ok(facts) => {
                 let mut warnings = facts.warnings();
                 warnings.extend(silent_peers(member, &facts));
@@ -65,6 +100,7 @@ impl Report {
         };
         Report {
             endpoint: member.endpoint().to_owned(),
+            is_connected,
             problems,
             warnings,
         }
@@ -85,13 +121,62 @@ impl Report {
         text
     }
 
-    fn json(&self) -> Value {
+    fn json(&self, latency: Option<&Latency>) -> Value {
         json!({
             "endpoint": self.endpoint,
             "ready": self.problems.is_empty(),
             "problems": self.problems,
             "warnings": self.warnings,
+            "latency": latency,
         })
+    }
+}
+
+impl Latency {
+    fn of(recordings: Recordings) -> Latency {
+        Latency {
+            seconds: recordings.seconds,
+            summary: recordings.timeline.summary(),
+            stalls: recordings.timeline.incidents(recordings.now_us),
+            unrecorded_members: recordings.missing,
+        }
+    }
+
+    /// Returns an empty text if nothing was slow.
+    fn text(&self) -> String {
+        let (seconds, calls, mut text) = (self.seconds, self.summary.calls, String::new());
+        if let Some(advice) = &self.summary.advice {
+            text += &format!("\nSlowest percent of {calls} requests in the last {seconds} s:\n");
+            text += "  share     longest  waited for\n";
+            for share in self.summary.slowest.iter().take(ROWS_MAX) {
+                let (percent, longest_ms) = (share.percent, share.longest_ms);
+                text += &format!(
+                    "  {percent:3.0} %  {longest_ms:7.1} ms  {}\n",
+                    shown(&share.text)
+                );
+            }
+            text += &format!("{}\n", shown(advice));
+        }
+        if !self.stalls.is_empty() {
+            text += &format!(
+                "\nLongest stalls in the last {seconds} s, whether or not they delayed a request:\n"
+            );
+            text += "    age     longest  waited for\n";
+        }
+        for stall in self.stalls.iter().take(ROWS_MAX) {
+            let (age, longest_ms) = (stall.age_seconds, stall.longest_ms);
+            text += &format!(
+                "  {age:3.0} s  {longest_ms:7.1} ms  {}\n",
+                shown(&stall.text)
+            );
+        }
+        if !text.is_empty() && !self.unrecorded_members.is_empty() {
+            let names = shown(&self.unrecorded_members.join(", "));
+            text += &format!(
+                "\nNo recording of {names}: unreachable from here, or of an older version.\n"
+            );
+        }
+        text
     }
 }
 

@@ -1,0 +1,79 @@
+//! Fetches the recordings of a cluster's members.
+
+use kontiki_etcd::api::pb::etcdserverpb::MemberListRequest;
+use kontiki_node::client::{Client, in_parallel, now};
+use kontiki_node::io::stalls::micros;
+use kontiki_stalls::{Id, PATH, Recording, Timeline};
+
+/// Small requests that compare a member's clock with this one.
+const CLOCK_PROBES: usize = 4;
+
+/// Recordings on the clock of this process.
+pub(crate) struct Recordings {
+    pub(crate) timeline: Timeline,
+    pub(crate) now_us: i64,
+    /// Longest span that a member has recorded.
+    pub(crate) seconds: i64,
+    /// Names of the members without a recording.
+    pub(crate) missing: Vec<String>,
+}
+
+impl Recordings {
+    /// Asks these endpoints, and then the other members of their cluster. Returns `None` if no endpoint has a recording.
+    pub(crate) fn fetch(endpoints: &mut [Client], seconds: usize) -> Option<Recordings> {
+        let found = in_parallel(endpoints.iter_mut(), |member| fetch(member, seconds));
+        let client = &mut endpoints[found.iter().position(Option::is_some)?];
+        let mut found: Vec<_> = found.into_iter().flatten().collect();
+        let list = client.call(&MemberListRequest {
+            linearizable: false,
+        });
+        let members = list.map(|list| list.members).unwrap_or_default();
+        let lacks = |found: &[(Recording, i64)], id| found.iter().all(|(of, _)| of.id != Id(id));
+        let others = members.iter().filter(|member| lacks(&found, member.id));
+        let others = in_parallel(others, |member| {
+            member.client_ur_ls.chunks(1).find_map(|url| {
+                let mut other = Client::new(client.settings.clone(), url).ok()?;
+                // A frozen member costs only the dial timeout.
+                other.connect(other.deadline()).ok()?;
+                // The URL may be for another network, and lead elsewhere from here.
+                fetch(&other, seconds).filter(|(recording, _)| recording.id == Id(member.id))
+            })
+        });
+        found.extend(others.into_iter().flatten());
+        let mut all = Recordings {
+            timeline: Timeline::default(),
+            now_us: micros(now()),
+            seconds: 0,
+            missing: Vec::new(),
+        };
+        for member in members.iter().filter(|member| lacks(&found, member.id)) {
+            all.timeline.set_name(Id(member.id), &member.name);
+            all.missing.push(all.timeline.name(Id(member.id)));
+        }
+        for (recording, offset_us) in found {
+            let span_us = recording.now_us.saturating_sub(recording.since_us);
+            all.seconds = all.seconds.max(span_us / 1_000_000);
+            all.timeline.add(recording, offset_us);
+        }
+        Some(all)
+    }
+}
+
+/// Returns a member's recording with the offset of its clock.
+fn fetch(member: &Client, seconds: usize) -> Option<(Recording, i64)> {
+    let get = |seconds| {
+        let (_, body) = member.page(&format!("{PATH}?seconds={seconds}")).ok()?;
+        let received_us = micros(now());
+        let recording: Recording = serde_json::from_str(&body).ok()?;
+        let offset_us = recording.offset_us(received_us);
+        Some((recording, offset_us))
+    };
+    let (recording, offset_us) = get(seconds)?;
+    let probes = (0..CLOCK_PROBES).map_while(|_| get(0));
+    // A gateway may lead to another member each time.
+    let own = probes.filter(|(probe, _)| probe.id == recording.id);
+    let offset_us = own
+        .map(|(_, offset_us)| offset_us)
+        .fold(offset_us, i64::min);
+    Some((recording, offset_us))
+}
