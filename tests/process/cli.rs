@@ -95,8 +95,8 @@ fn errors_into_a_closed_pipe() {
     }
 }
 
-const COMMANDS: &str = "ctl local-cluster gateway preflight deploy tune read-mode backup restore inspect verify recover \
-                        completion manual version help";
+const COMMANDS: &str = "ctl local-cluster gateway preflight deploy explain tune read-mode backup restore inspect verify \
+                        recover completion manual version help";
 
 /// Goal: the help lists the commands first, then each flag of a member that has an effect.
 #[test]

@@ -54,6 +54,10 @@ enum Command {
 Example:
   kontiki deploy inventory.yaml --apply")]
     Deploy(deploy::Arguments),
+    /// Explain why a member is not ready, or why requests were slow
+    #[command(after_help = "Example:
+  kontiki explain --endpoints 10.0.0.1:2379 --seconds 60")]
+    Explain(Box<ctl::Explain>),
     /// Recommend a heartbeat interval and an election timeout for a running cluster
     #[command(
         after_help = "Name all members in --endpoints. Without --apply, their metrics URLs work too.
@@ -128,7 +132,7 @@ pub(crate) fn tree() -> clap::Command {
             "read-mode" => with_etcdctl_rules(command)
                 .mut_arg("dial_timeout", |flag| flag.default_value("5s"))
                 .mut_arg("endpoints", |flag| flag.action(clap::ArgAction::Set)),
-            "backup" | "migrate" | "timeouts" => with_etcdctl_rules(command),
+            "backup" | "explain" | "migrate" | "timeouts" => with_etcdctl_rules(command),
             // By Go's rules, `--ssh --yes` would name the command `--yes`.
             "tune" => with_etcdctl_rules(command).mut_args(|flag| match flag.is_global_set() {
                 true => flag,
@@ -147,7 +151,7 @@ pub(crate) fn run(program: Program, words: Vec<OsString>) -> ExitCode {
     match (program, words.first().and_then(|word| word.to_str())) {
         (Program::Etcdctl, _) => return ctl::run_as_etcdctl(&tree(), words, ctl_usage),
         (Program::Etcdutl, _) => return ctl::run_as_etcdutl(words),
-        (Program::Kontiki, Some("ctl" | "backup" | "migrate" | "timeouts")) => {
+        (Program::Kontiki, Some("ctl" | "backup" | "explain" | "migrate" | "timeouts")) => {
             return parse(words).map_or_else(ctl::reject, |command| command.run(&[]));
         }
         (_, Some("gateway")) => {
@@ -253,6 +257,7 @@ impl Command {
             Command::Gateway(gateway) => gateway.run(),
             Command::Preflight(arguments) => finish(preflight::run(arguments)),
             Command::Deploy(arguments) => finish(deploy::run(arguments)),
+            Command::Explain(explain) => explain.run(ctl_usage),
             Command::Tune(arguments) => finish(tune::run(*arguments)),
             Command::Timeouts(timeouts) => timeouts.run(),
             Command::ReadMode(command) => finish(read_mode::run(&command)),

@@ -43,10 +43,26 @@ pub(crate) struct Backup {
     flags: flags::Flags,
 }
 
+// `kontiki explain` is short for `kontiki ctl explain`.
+#[derive(Args)]
+#[group(skip)]
+pub(crate) struct Explain {
+    #[command(flatten)]
+    explain: commands::Explain,
+    #[command(flatten)]
+    flags: flags::Flags,
+}
+
 impl CommandLine {
     /// `usage` returns the help of `ctl`.
     pub(crate) fn run(self, usage: fn() -> String) -> ExitCode {
         finish(self.command.run(&self.flags, usage))
+    }
+}
+
+impl Explain {
+    pub(crate) fn run(self, usage: fn() -> String) -> ExitCode {
+        finish(commands::Command::Explain(self.explain).run(&self.flags, usage))
     }
 }
 

@@ -27,6 +27,7 @@ mod released;
 mod restores;
 mod shutdown;
 mod spread;
+mod stalls;
 mod timeouts;
 mod tls;
 mod writers;

@@ -30,6 +30,7 @@ use clap::{Args, Subcommand};
 use kontiki_node::config::{ETCD_VERSION, KONTIKI_VERSION};
 
 pub(super) use self::etcdutl::Etcdutl;
+pub(super) use self::explain::Explain;
 pub(super) use self::shards::Backup;
 use crate::connect::flags::Flags;
 use crate::terminal::failure::{Failure, Outcome};
@@ -98,8 +99,8 @@ pub(super) enum Command {
     Top(top::Top),
     /// Show the sizes by prefix, and the busiest prefixes, keys and clients
     Usage(usage::Usage),
-    /// Explain why a member is not ready, and what to do
-    Explain(explain::Explain),
+    /// Explain why a member is not ready, or why requests were slow
+    Explain(Explain),
     /// Print the versions of this program
     Version,
     #[command(hide = true)]

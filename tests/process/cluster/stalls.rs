@@ -1,0 +1,45 @@
+//! The members' recordings, and the causes that `explain` finds in them.
+
+use kontiki_harness::client::block_on;
+use rustix::process::Signal;
+use serde_json::Value;
+
+use crate::cluster::group::{Group, put, wait_for};
+
+/// Goal: a put at a follower that waits for a paused leader has that cause, and the recordings hold no key and no value.
+#[test]
+fn a_paused_leader_is_named() {
+    let group = Group::start("stalls", &[]);
+    // A busy machine adds stalls of its own, which may be longer.
+    wait_for(|| {
+        let (leader, _) = block_on(group.leader());
+        let follower = (leader + 1) % 3;
+        let paused = group.servers[leader].as_ref().expect("it runs");
+        let done = block_on(async {
+            let client = group.client(follower).await;
+            paused.signal(Signal::STOP);
+            put(&client, "secret", "secret").await
+        });
+        paused.signal(Signal::CONT);
+        done.map_err(|error| error.to_string())?;
+        block_on(group.leader());
+        let text = group.ctl(follower, "explain -w json --seconds 10")?;
+        let reports: Value = serde_json::from_str(&text).expect("JSON");
+        let expected = format!("a pause of {}", group.options[leader].name);
+        let names_it = |table: &str| {
+            let rows = reports[0]["latency"][table].as_array();
+            rows.is_some_and(|rows| rows.iter().any(|row| row["text"] == *expected))
+        };
+        (names_it("slowest") && names_it("stalls"))
+            .then_some(())
+            .ok_or(text)
+    });
+    for member in 0..3 {
+        let page = group.page(member, "/debug/stalls");
+        assert!(
+            page.contains("\"election\"") || page.contains("\"pause\""),
+            "{page}"
+        );
+        assert!(!page.contains("secret"), "{page}");
+    }
+}
