@@ -12,6 +12,8 @@ pub(crate) const STALLS_MAX: usize = 48;
 pub(crate) const CALLS_MAX: usize = 8;
 /// Changes of the leader of one shard.
 const LEADERS_MAX: usize = 128;
+/// Wait from which a peer counts as missing.
+const MISSING_PEER_US: u32 = 10_000_000;
 /// Longest gap inside a series of waits.
 const GAP_US_MAX: i64 = 200;
 
@@ -38,7 +40,7 @@ impl Retained {
         }
     }
 
-    /// Adds a stall. It replaces the reports of the same stall from before its end.
+    /// Adds a stall. It replaces earlier reports of the same stall.
     pub fn add_stall(&mut self, mut new: Stall) {
         let recent = self.seconds.iter_mut().rev().take(2);
         for stalls in recent.map(|kept| &mut kept.1).chain([&mut self.stalls]) {
@@ -143,9 +145,12 @@ fn absorb(new: &mut Stall, old: &Stall) -> bool {
     joins
 }
 
-/// A cause must outlast the waits that it has caused, which are a little longer. Otherwise those would get the blame.
+/// Returns the rank by which stalls are kept. A cause ranks above the slightly longer waits that it has caused, which
+/// would otherwise get the blame.
 fn worth(stall: &Stall) -> i64 {
     let factor = match stall.cause {
+        // Each shard reports a missing peer at each tick.
+        Cause::Peer if stall.longest_us > MISSING_PEER_US => 0,
         Cause::Commit | Cause::Peer | Cause::Busy => 1,
         Cause::Disk => 2,
         _ => 4,

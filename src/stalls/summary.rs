@@ -18,7 +18,9 @@ const INCIDENT_US_MIN: u32 = 10_000;
 pub struct Summary {
     /// Reads and writes of all members.
     pub calls: u64,
-    /// The slowest percent of them, from the largest share down. Empty if no call was slow enough to be kept.
+    /// One percent of them, or fewer if the others took less than 2 ms.
+    pub slow_calls: u64,
+    /// Those calls, from the largest share down.
     pub slowest: Vec<Share>,
     /// Sentences about the largest share, with the remedy.
     pub advice: Option<String>,
@@ -89,6 +91,7 @@ impl Timeline {
         );
         Summary {
             calls,
+            slow_calls: taken,
             slowest,
             advice,
         }

@@ -198,7 +198,7 @@ fn retention_is_bounded() {
             retained.add_stall(stall(cause, 0, span(from, from + length)));
             retained.add_call(call(1, from + 1, executing(1 << (at % 16))));
         }
-        retained.add_stall(stall(Peer, 2, span(0, begin + 1_000)));
+        retained.add_stall(stall(Election, 2, span(0, begin + 1_000)));
         retained.end_second(Second {
             end_us: (begin + 1_000) * 1_000,
             ..Second::default()
@@ -217,7 +217,7 @@ fn retention_is_bounded() {
     );
     assert!(stalls.len() <= SECONDS_MAX * STALLS_MAX);
     let count = |cause| stalls.iter().filter(|stall| stall.cause == cause).count();
-    assert_eq!((count(Pause), count(Peer)), (SECONDS_MAX, 1));
+    assert_eq!((count(Pause), count(Election)), (SECONDS_MAX, 1));
     assert_eq!(retained.recording(610_000_000, 3).seconds.len(), 3);
 }
 

@@ -47,7 +47,8 @@ kinds! {
 pub enum Job {
     /// Write that follows the entry with this index.
     Write(Kind, Index),
-    Apply,
+    /// Apply of the entry after this index.
+    Apply(Index),
     Read,
     Checkpoint,
     Reclaim,

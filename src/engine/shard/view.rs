@@ -43,11 +43,11 @@ impl Shard {
     /// Returns the most urgent job that the next turn continues.
     #[must_use]
     pub fn unfinished_job(&self) -> Option<Job> {
+        let applied = self.state.keyspace.applied_index();
         if self.has_job() {
-            let applied = self.state.keyspace.applied_index();
             Some(Job::Write(self.requests.work.kind, applied))
-        } else if self.state.applier.has_work() {
-            Some(Job::Apply)
+        } else if self.state.applier.has_work() && !self.holds_applies() {
+            Some(Job::Apply(applied))
         } else if self.requests.reads.has_work() {
             Some(Job::Read)
         } else if self.storage.checkpoints.has_work() {

@@ -60,10 +60,10 @@ pub(super) struct Call<S = State> {
     pub(super) began: Instant,
     /// Begin of its wait for memory, or for the shard.
     pub(super) asked: Instant,
-    /// Times at which the shard began to work on it, and at which the response was back. Zero before that response.
-    pub(super) executed: (Instant, Instant),
-    /// Length of its ended waits for memory.
-    pub(super) memory_us: u32,
+    /// Times at which the shard began to work on it, and at which the response was back.
+    pub(super) executed: Option<(Instant, Instant)>,
+    /// Lengths of the stages before `asked`. A call may wait for memory before and after a visit to the shard.
+    pub(super) earlier: Stages,
     pub(super) stall: StallClock,
     /// Bytes counted for it, and their share.
     pub(super) held: (Share, u64),
@@ -87,31 +87,30 @@ impl Call {
         }
     }
 
-    /// Ends a wait for memory.
-    pub(super) fn admit(&mut self, now: Instant) {
-        self.memory_us = self.memory_us.saturating_add(micros(self.asked, now));
-        self.asked = now;
+    /// Ends the stage of the present state.
+    pub(super) fn end_stage(&mut self, now: Instant) {
+        if self.asked != now {
+            (self.earlier, self.asked) = (self.stages(now), now);
+        }
     }
 
-    /// Returns the stages of a call that ends now.
+    /// Returns the stages up to `now`.
     pub(super) fn stages(&self, now: Instant) -> Stages {
-        let (begun, answered) = self.executed;
-        let mut stages = Stages {
-            receiving_us: micros(self.began, self.asked).saturating_sub(self.memory_us),
-            memory_us: self.memory_us,
-            ..Stages::default()
+        let mut stages = self.earlier;
+        let add = |stage: &mut u32, begin, end: Instant| {
+            let micros = u32::try_from(end.since(begin).as_micros());
+            *stage = stage.saturating_add(micros.unwrap_or(u32::MAX));
         };
-        let last = match self.state {
-            _ if answered >= self.asked => {
-                stages.queued_us = micros(self.asked, begun);
-                stages.executing_us = micros(begun, answered);
-                &mut stages.sending_us
+        match (self.executed, &self.state) {
+            (Some((begun, answered)), _) => {
+                add(&mut stages.queued_us, self.asked, begun);
+                add(&mut stages.executing_us, begun, answered);
+                add(&mut stages.sending_us, answered, now);
             }
-            State::Receiving(_) => &mut stages.receiving_us,
-            State::Queued(_) => &mut stages.memory_us,
-            _ => &mut stages.executing_us,
-        };
-        *last = last.saturating_add(micros(self.asked.max(answered), now));
+            (None, State::Receiving(_)) => add(&mut stages.receiving_us, self.asked, now),
+            (None, State::Queued(_)) => add(&mut stages.memory_us, self.asked, now),
+            (None, _) => add(&mut stages.executing_us, self.asked, now),
+        }
         stages
     }
 
@@ -151,16 +150,12 @@ impl<S> Call<S> {
             began: self.began,
             asked: self.asked,
             executed: self.executed,
-            memory_us: self.memory_us,
+            earlier: self.earlier,
             stall: self.stall,
             held: self.held,
             in_line: self.in_line,
         }
     }
-}
-
-fn micros(begin: Instant, end: Instant) -> u32 {
-    u32::try_from(end.since(begin).as_micros()).unwrap_or(u32::MAX)
 }
 
 /// Condition that a call waits for.

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use kontiki_engine::base::{Index, Instant, MemberId};
+use kontiki_engine::base::{Index, Instant, MemberId, Term};
 use kontiki_engine::raft::Body;
 use kontiki_engine::shard::Shard;
 use kontiki_engine::shard::activity::{Job, Kind};
@@ -27,6 +27,8 @@ pub(super) struct Waits {
     job: Option<(Job, Instant)>,
     /// Last leader that has served, with the number of membership changes.
     leadership: Option<(MemberId, u64)>,
+    /// Term in which it has served.
+    term: Term,
     /// Time of the last sign that it serves.
     led_at: Instant,
     lacks_leader: bool,
@@ -90,6 +92,9 @@ impl Waits {
     }
 
     pub(super) fn end_turn(&mut self, shard: &Shard, is_tick: bool, begin: Instant, end: Instant) {
+        if shard.is_fenced() {
+            return;
+        }
         let (raft, last) = (shard.raft(), shard.raft().last_index());
         self.follow_leader(shard, begin);
         let since = self.disk.follow(shard.log().durable_index(), last, begin);
@@ -126,23 +131,29 @@ impl Waits {
         let is_new = self.lacks_leader || raft.leader() != former;
         let serves =
             !leads || raft.transfer_target().is_none() && (!is_new || raft.has_committed_in_term());
-        if former == Some(raft.id()) && !self.lacks_leader {
+        let leader = raft.leader().filter(|_| serves);
+        // Only a long silence belongs to the election. A short one is the pause between two heartbeats.
+        if !self.lacks_leader
+            && leader != former
+            && (former == Some(raft.id()) || now.since(self.led_at) < raft.silence_max() / 2)
+        {
             self.led_at = now;
         }
-        let Some(leader) = raft.leader().filter(|_| serves) else {
+        let Some(leader) = leader else {
             self.lacks_leader = true;
             return;
         };
         if is_new {
             report(
                 shard,
-                Cause::Election,
+                self.cause_of_loss(shard),
                 former,
                 former.and(Some(self.led_at)),
                 now,
             );
             (self.lacks_leader, self.led_at) = (false, now);
         }
+        self.term = raft.term();
         let leadership = Some((leader, shard.membership_changes()));
         if std::mem::replace(&mut self.leadership, leadership) != leadership {
             let voters = &raft.membership().voters;
@@ -154,6 +165,14 @@ impl Waits {
                 leader: Id(leader.0),
                 voters: voters.len(),
             }));
+        }
+    }
+
+    /// A follower that misses its leader within a term may only be cut off.
+    fn cause_of_loss(&self, shard: &Shard) -> Cause {
+        match shard.raft().term() == self.term && self.leader() != Some(shard.raft().id()) {
+            true => Cause::Peer,
+            false => Cause::Election,
         }
     }
 
@@ -170,7 +189,7 @@ impl Waits {
             open(cause_of(job), None, Some(since));
         }
         if self.lacks_leader && self.leadership.is_some() {
-            open(Cause::Election, self.leader(), Some(self.led_at));
+            open(self.cause_of_loss(shard), self.leader(), Some(self.led_at));
         }
     }
 }
@@ -179,7 +198,7 @@ fn cause_of(job: Job) -> Cause {
     match job {
         Job::Write(Kind::DeleteRange | Kind::LeaseRevoke, _) => Cause::LargeDeletion,
         Job::Write(..) => Cause::LargeWrite,
-        Job::Apply => Cause::Apply,
+        Job::Apply(_) => Cause::Apply,
         Job::Read => Cause::LargeRead,
         Job::Checkpoint => Cause::Checkpoint,
         Job::Reclaim => Cause::Compaction,

@@ -12,6 +12,7 @@ use std::time::Duration;
 use kontiki_engine::base::Instant;
 use kontiki_stalls::{Cause, Stall};
 
+use super::clock::thread_cpu_time;
 use super::stalls::{self, Report, STALL_MIN};
 use super::stats::CoreStats;
 
@@ -31,21 +32,16 @@ const ACCOUNT_SLICES: u32 = 64;
 pub(super) struct Account {
     ran: u64,
     /// Ready to run, without a CPU.
-    pub(super) waited: u64,
+    waited: u64,
 }
 
-impl Account {
-    /// Reads a `schedstat` file. That waits for no device.
-    pub(super) fn read(file: &File) -> Option<Account> {
-        let mut bytes = [0; 64];
-        let length = file.read_at(&mut bytes, 0).ok()?;
-        let mut fields = str::from_utf8(&bytes[..length]).ok()?.split(' ');
-        let mut next = || fields.next()?.parse().ok();
-        Some(Account {
-            ran: next()?,
-            waited: next()?,
-        })
-    }
+/// Returns a thread's time without a CPU from its file `schedstat`. The read waits for no device.
+pub(super) fn read_cpu_wait(schedstat: &File) -> Option<u64> {
+    let mut bytes = [0; 64];
+    let length = schedstat.read_at(&mut bytes, 0).ok()?;
+    // Nanoseconds on a CPU as of the last tick, nanoseconds waiting for a CPU, times scheduled.
+    let mut fields = str::from_utf8(&bytes[..length]).ok()?.split(' ');
+    fields.nth(1)?.parse().ok()
 }
 
 /// Surroundings of [`Pauses`].
@@ -56,7 +52,7 @@ pub(super) trait Thread {
 
 /// The calling thread.
 pub(super) struct CoreThread {
-    /// Without it, all stalls count as pauses.
+    /// Without it, a wait for a CPU counts as a pause.
     schedstat: Option<File>,
     stats: Arc<CoreStats>,
 }
@@ -70,10 +66,10 @@ impl CoreThread {
 
 impl Thread for CoreThread {
     fn account(&mut self) -> Account {
-        self.schedstat
-            .as_ref()
-            .and_then(Account::read)
-            .unwrap_or_default()
+        Account {
+            ran: thread_cpu_time().as_nanos() as u64,
+            waited: self.schedstat.as_ref().and_then(read_cpu_wait).unwrap_or(0),
+        }
     }
 
     fn report(&mut self, stall: Stall) {

@@ -18,7 +18,7 @@ use kontiki_engine::base::limits::CORE_STUCK;
 
 use super::clock::Clock;
 use super::fatal::fatal;
-use super::pauses::Account;
+use super::pauses::read_cpu_wait;
 use super::stats::CoreStats;
 
 /// Pause between two looks.
@@ -135,8 +135,7 @@ impl Watched {
 fn cpu_wait(stats: &CoreStats) -> Option<Duration> {
     let thread = stats.thread()?;
     let path = format!("/proc/self/task/{}/schedstat", thread.as_raw_nonzero());
-    let account = Account::read(&File::open(path).ok()?)?;
-    Some(Duration::from_nanos(account.waited))
+    read_cpu_wait(&File::open(path).ok()?).map(Duration::from_nanos)
 }
 
 /// Freezes of one core since the last report.

@@ -1,6 +1,7 @@
 //! Durations of one core's reads and writes, precise enough for percentiles, and the stages of its slowest calls.
 //!
-//! The core never waits for the lock. A call that ends while a reader holds it is not recorded.
+//! The core never waits for a lock. The percentiles lack a call that ends while a reader takes them. The slowest calls
+//! have a second table for that time, because after a pause they end just when the reader resumes.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -27,15 +28,14 @@ const POWERS: usize = (DURATION_MICROS_MAX.ilog2() + 1 - SLOW_POWER) as usize;
 /// Microseconds of the calls in each of the [`CLASSES`].
 pub(super) type Durations = [Histogram<u32>; CLASSES.len()];
 
-#[derive(Debug, Default)]
-pub(crate) struct Latencies(Mutex<Option<Box<Recorded>>>);
+/// The slowest call with its microseconds, by class and power of two.
+type Slowest = [[Option<(u64, SlowCall)>; POWERS]; CLASSES.len()];
 
-/// Made for the first call of a core.
-#[derive(Debug)]
-struct Recorded {
-    durations: Durations,
-    /// The slowest call with its microseconds, by class and power of two.
-    slowest: [[Option<(u64, SlowCall)>; POWERS]; CLASSES.len()],
+/// Each part is allocated for its first call.
+#[derive(Debug, Default)]
+pub(crate) struct Latencies {
+    durations: Mutex<Option<Durations>>,
+    slowest: [Mutex<Option<Box<Slowest>>>; 2],
 }
 
 impl Latencies {
@@ -50,16 +50,17 @@ impl Latencies {
         let Some(class) = CLASSES.iter().position(|class| class.contains(&method)) else {
             return;
         };
-        let Ok(mut recorded) = self.0.try_lock() else {
-            return;
-        };
-        let recorded = recorded.get_or_insert_with(Recorded::new);
         let micros = DURATION_MICROS_MAX.min(took.as_micros() as u64);
-        recorded.durations[class].saturating_record(micros);
+        if let Ok(mut durations) = self.durations.try_lock() {
+            durations.get_or_insert_with(empty)[class].saturating_record(micros);
+        }
         let Some(power) = (micros >> SLOW_POWER).checked_ilog2() else {
             return;
         };
-        match &mut recorded.slowest[class][power as usize] {
+        let Some(mut table) = self.slowest.iter().find_map(|table| table.try_lock().ok()) else {
+            return;
+        };
+        match &mut table.get_or_insert_default()[class][power as usize] {
             Some((longest, call)) if micros <= *longest => {
                 call.count = call.count.saturating_add(1)
             }
@@ -79,10 +80,8 @@ impl Latencies {
 
     /// Moves the durations to `all`. Must not run on a core.
     pub(super) fn take_durations(&self, all: &mut Durations) {
-        let mut recorded = self.lock();
-        let own = recorded
-            .iter_mut()
-            .flat_map(|recorded| &mut recorded.durations);
+        let mut durations = lock(&self.durations);
+        let own = durations.iter_mut().flatten();
         for (own, all) in own.zip(all).filter(|(own, _)| !own.is_empty()) {
             all.add(&*own).expect("all histograms have the same bounds");
             own.reset();
@@ -91,26 +90,14 @@ impl Latencies {
 
     /// Returns the slowest calls since the last time. Must not run on a core.
     pub(super) fn take_slowest(&self) -> Vec<SlowCall> {
-        let mut recorded = self.lock();
-        let slots = recorded
-            .iter_mut()
-            .flat_map(|recorded| recorded.slowest.as_flattened_mut());
-        slots.filter_map(|slot| Some(slot.take()?.1)).collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<Box<Recorded>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        let tables = self.slowest.iter().filter_map(|table| lock(table).take());
+        let slots = tables.flat_map(|table| *table).flatten().flatten();
+        slots.map(|(_, call)| call).collect()
     }
 }
 
-impl Recorded {
-    #[cold]
-    fn new() -> Box<Recorded> {
-        Box::new(Recorded {
-            durations: empty(),
-            slowest: Default::default(),
-        })
-    }
+fn lock<T>(part: &Mutex<T>) -> MutexGuard<'_, T> {
+    part.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 pub(super) fn empty() -> Durations {

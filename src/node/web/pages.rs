@@ -30,6 +30,8 @@ use crate::observe::metrics::RARE;
 use crate::wire::grpc::is_v2_path;
 
 pub(crate) static SCRAPES: Pool = Pool::new("metrics");
+/// A recording may have megabytes, and must not delay a scrape.
+static RECORDINGS: Pool = Pool::new("recordings");
 
 /// Request for a page.
 #[derive(Clone, Copy, Debug)]
@@ -232,7 +234,7 @@ impl Pages {
 
     async fn stalls(&self, seconds: usize) -> Page {
         let metrics = Arc::clone(&self.edge.config.metrics);
-        let text = SCRAPES.run(move || serde_json::to_string(&metrics.recording(seconds)));
+        let text = RECORDINGS.run(move || serde_json::to_string(&metrics.recording(seconds)));
         match text.await {
             Ok(text) => Page::json(200, text.expect("a recording has no maps")),
             Err(_) => http::unavailable_page(&status::TOO_MANY_REQUESTS),

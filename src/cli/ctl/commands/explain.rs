@@ -146,7 +146,8 @@ impl Latency {
     fn text(&self) -> String {
         let (seconds, calls, mut text) = (self.seconds, self.summary.calls, String::new());
         if let Some(advice) = &self.summary.advice {
-            text += &format!("\nSlowest percent of {calls} requests in the last {seconds} s:\n");
+            let slow = self.summary.slow_calls;
+            text += &format!("\nSlowest {slow} of {calls} requests in the last {seconds} s:\n");
             text += "  share     longest  waited for\n";
             for share in self.summary.slowest.iter().take(ROWS_MAX) {
                 let (percent, longest_ms) = (share.percent, share.longest_ms);

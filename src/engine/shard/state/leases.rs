@@ -30,6 +30,7 @@ use crate::keyspace::request::KeyspaceError;
 use crate::keyspace::steps::Steps;
 use crate::keyspace::txn::WriteLimit;
 use crate::shard::Shard;
+use crate::shard::activity::Work;
 use crate::shard::event::{
     LeaseRequest, LeaseResponse, PeerMessage, Refusal, Response, WriteRequest,
 };
@@ -532,6 +533,7 @@ impl Shard {
             && let Ok(plan) = self.state.keyspace.plan_lease_end(id)
         {
             self.counts.leases_expired += 1;
+            self.requests.work = Work::of_write(&end);
             self.carry_out(Recipient::NOBODY, plan, steps);
         }
         true

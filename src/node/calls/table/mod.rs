@@ -311,8 +311,8 @@ impl<S: Sink> Calls<S> {
             has_begun: false,
             began: self.now,
             asked: self.now,
-            executed: Default::default(),
-            memory_us: 0,
+            executed: None,
+            earlier: Default::default(),
             stall: StallClock::started(self.now),
             held: (Share::Calls, 0),
             in_line: false,
@@ -374,7 +374,8 @@ impl<S: Sink> Calls<S> {
                 if assembler.is_gzip() {
                     self.unpacked_bytes += message.len();
                 }
-                (call.asked, call.stall) = (self.now, StallClock::default());
+                call.end_stage(self.now);
+                call.stall = StallClock::default();
                 self.dispatch(slot, message);
                 if (end || !data.is_empty()) && self.calls.contains(slot as usize) {
                     self.receive(slot, data, end);
@@ -650,7 +651,7 @@ impl<S: Sink> Calls<S> {
                     .notes
                     .stages(method, answer.result.is_ok(), stages, address);
                 let call = &mut self.calls[slot as usize];
-                (call.message, call.executed) = (None, (begun, self.now));
+                (call.message, call.executed) = (None, Some((begun, self.now)));
                 let response = match answer.result {
                     Ok(response) => response,
                     Err(Refusal::TooManyRequests) => return self.refuse(slot, SHARD_FULL),

@@ -324,7 +324,8 @@ impl<S: Sink> Calls<S> {
             State::Receiving(assembler) => std::mem::take(assembler),
             _ => Assembler::default(),
         };
-        (call.asked, call.stall) = (self.now, Default::default());
+        call.end_stage(self.now);
+        call.stall = Default::default();
         call.state = State::Queued(Box::new(Queued {
             share,
             turn,
@@ -353,10 +354,10 @@ impl<S: Sink> Calls<S> {
     /// Continues a call with `size` bytes of a share.
     fn resume(&mut self, slot: u32, share: Share, size: u64) {
         let call = &mut self.calls[slot as usize];
+        call.end_stage(self.now);
         let State::Queued(queued) = std::mem::replace(&mut call.state, State::Waiting) else {
             unreachable!("a call leaves its queue when it ends");
         };
-        call.admit(self.now);
         let (method, message) = (call.method, call.message.clone());
         self.leave_queue(&queued);
         if share != Share::Writes || size > 0 {
