@@ -86,7 +86,7 @@ pub(crate) enum Error {
     #[error("{0} has data but is not a member; --rejoin {1} moves that data aside")]
     DataStale(String, String),
     #[error(
-        "no member has data, but the cluster is not new; mount the disks or restore a backup with --restore. To start empty, use --remove --delete-data and list no retired host"
+        "no member has data, but the cluster is not new; mount the disks or restore a backup with --restore. To start empty, or to replace a host after a failed first start, run --remove --delete-data --apply, and then list no retired host"
     )]
     AllDataLost,
     #[error(

@@ -172,6 +172,8 @@ fn losses_need_a_flag() {
 fn reinstalled_hosts_are_not_new() {
     check(&["founded", ""], "", "AllDataLost");
     check(&["founded", "prepared"], "", "AllDataLost");
+    let advice = "after a failed first start, run --remove --delete-data";
+    assert!(Error::AllDataLost.to_string().contains(advice));
     check(&["founded prepared started"], "", "AllDataLost");
     check(
         &["founded prepared"],

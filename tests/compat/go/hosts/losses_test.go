@@ -143,7 +143,9 @@ func TestLateMount(t *testing.T) {
 	s.fails("m0 failed")
 	h.run(stop + "chmod 600 /etc/kontiki/served; ! systemctl start kontiki")
 	h.await("journalctl | grep 'served cannot be read'")
-	h.run(stop + "chmod 644 /etc/kontiki/served; umount /var/lib/kontiki" + start)
+	// With a loop of links, even the test for the file's existence fails.
+	h.run(stop + "cd /etc/kontiki; mv served /root; ln -s served served; ! systemctl start kontiki")
+	h.run(stop + "rm /etc/kontiki/served; install --mode 644 /root/served /etc/kontiki; umount /var/lib/kontiki" + start)
 	s.holds([]string{"new"}, h)
 	h.run(stop + mount + "; rm /etc/kontiki/served" + start)
 	s.holds([]string{"old"}, h)
@@ -201,12 +203,13 @@ func TestReinstalledHost(t *testing.T) {
 	h.run(stop + unmount + `; sed -i 's/"incarnation":"/&0/' /var/lib/kontiki/data/identity` + start)
 	s.holds([]string{"new"}, h)
 
-	// While the new data of a restore cannot be recorded, the member still restarts.
+	// While the new data of a restore cannot be recorded, the member still restarts. The record follows without a start.
 	member.Must(s.shell(s.once(), "kontiki backup saved"))
 	const failedRecord = "/run/systemd/system/kontiki.service.d/full.conf"
 	h.run("mkdir $(dirname " + failedRecord + "); printf '[Service]\\nExecStartPre=+mkdir -p /etc/kontiki/served.new' >" + failedRecord)
 	s.once("--restore", s.directory+"/saved")
-	h.run("rm -d /etc/kontiki/served.new " + failedRecord + "; systemctl daemon-reload" + start)
+	h.run("systemctl restart kontiki; rm -d /etc/kontiki/served.new " + failedRecord + "; systemctl daemon-reload")
+	h.await("grep ^only /etc/kontiki/served")
 	s.holds([]string{"new"}, h)
 	h.run(stop + mount + "; ! systemctl start kontiki")
 	h.run(stop + "rm /etc/kontiki/served" + start)
