@@ -62,7 +62,7 @@ impl Connector {
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let new = ClientConnection::new(Arc::clone(&self.config), name.clone())
             .map_err(io::Error::other)?;
-        let done = handshake::connect(new, &mut stream, &HANDSHAKES).await?;
+        let done = handshake::complete(new, &mut stream, &HANDSHAKES).await?;
         let connector = TlsConnector::from(Arc::clone(&self.config));
         connector
             .connect_with(name, stream, |new| *new = done)

@@ -5,14 +5,12 @@ use std::sync::Arc;
 
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
-use rustls::crypto::aws_lc_rs::{self, Ticketer};
+use rustls::crypto::aws_lc_rs::{self, Ticketer, kx_group};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::{self, PemObject};
-use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{NoClientAuth, NoServerSessionStorage};
+use rustls::server::NoServerSessionStorage;
 use rustls::{ClientConfig, ConfigBuilder, ServerConfig, WantsVerifier, version};
 
-use super::exchange::{GROUPS, ServerConfigs};
 use super::identity::Identity;
 use super::trust::Trust;
 use super::verifier::{Clients, Servers};
@@ -109,46 +107,40 @@ pub(super) fn load(
         settings.trusts_system,
         settings.crl_file.as_deref(),
     )?;
-    let verifier: Arc<dyn ClientCertVerifier> =
-        match trust.clone().filter(|_| settings.verifies_clients) {
-            Some(trust) => {
-                // The system's CAs are too many to name.
-                let named = trust.cas.iter().filter(|_| ca_file.is_some());
-                let hints = named.map(|ca| ca.subject_der.clone().into()).collect();
-                Arc::new(Clients { trust, hints })
-            }
-            None => {
-                assert!(
-                    !settings.verifies_clients,
-                    "clients are verified without CAs"
-                );
-                Arc::new(NoClientAuth)
-            }
-        };
-    let [as_server, as_client] = &*identities;
-    let ticketer = Ticketer::new();
-    let server = ServerConfigs::new(provider, |provider| {
-        let mut server = ServerConfig::builder_with_provider(Arc::new(provider))
-            .with_protocol_versions(&versions)
-            .map_err(|_| TlsError::Ciphers)?
-            .with_client_cert_verifier(Arc::clone(&verifier))
-            .with_cert_resolver(as_server.pair.clone());
-        server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        if settings.verifies_clients {
-            // A resumed session skips the verifier, so it would outlive the client's certificate.
-            server.session_storage = Arc::new(NoServerSessionStorage {});
-            server.send_tls13_tickets = 0;
-        } else if let Ok(ticketer) = &ticketer {
-            // Clients that come back save the signature.
-            server.ticketer = Arc::clone(ticketer);
+    let builder = ServerConfig::builder_with_provider(Arc::clone(provider))
+        .with_protocol_versions(&versions)
+        .map_err(|_| TlsError::Ciphers)?;
+    let builder = match trust.clone().filter(|_| settings.verifies_clients) {
+        Some(trust) => {
+            // The system's CAs are too many to name.
+            let named = trust.cas.iter().filter(|_| ca_file.is_some());
+            let hints = named.map(|ca| ca.subject_der.clone().into()).collect();
+            builder.with_client_cert_verifier(Arc::new(Clients { trust, hints }))
         }
-        Ok(server)
-    })?;
+        None => {
+            assert!(
+                !settings.verifies_clients,
+                "clients are verified without CAs"
+            );
+            builder.with_no_client_auth()
+        }
+    };
+    let [as_server, as_client] = &*identities;
+    let mut server = builder.with_cert_resolver(as_server.pair.clone());
+    server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    if settings.verifies_clients {
+        // A resumed session skips the verifier, so it would outlive the client's certificate.
+        server.session_storage = Arc::new(NoServerSessionStorage {});
+        server.send_tls13_tickets = 0;
+    } else if let Ok(ticketer) = Ticketer::new() {
+        // Clients that come back save the signature.
+        server.ticketer = ticketer;
+    }
     let builder = ClientConfig::builder_with_provider(Arc::clone(provider))
         .with_protocol_versions(&versions)
         .map_err(|_| TlsError::Ciphers)?;
     Ok(Sides {
-        server,
+        server: Arc::new(server),
         client: Arc::new(client(builder, trust.clone(), Some(as_client))),
         identities,
         trust,
@@ -187,15 +179,17 @@ fn client(
     config
 }
 
-/// Returns all ciphers and key exchanges.
+/// Returns the ciphers and key exchanges of rustls, and the two further hybrids of Go.
 fn default_provider() -> CryptoProvider {
     // Without the settings of .cargo/config.toml, the first random bytes of a process take tens of milliseconds. Drawn
     // here, while files are read, they stall no core. Handshakes report a failure.
     let _ = ::aws_lc_rs::rand::fill(&mut [0]);
-    CryptoProvider {
-        kx_groups: GROUPS.to_vec(),
-        ..aws_lc_rs::default_provider()
-    }
+    let mut provider = aws_lc_rs::default_provider();
+    // A server prefers hybrids wherever they stand. Ahead of the curves, the second would displace a client's classical key.
+    provider
+        .kx_groups
+        .extend([kx_group::SECP256R1MLKEM768, kx_group::SECP384R1MLKEM1024]);
+    provider
 }
 
 /// Returns the ciphers to offer. Those of TLS 1.3 are fixed, as in Go.

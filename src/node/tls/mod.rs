@@ -6,7 +6,6 @@
 pub mod access;
 mod certificate;
 mod connector;
-mod exchange;
 mod expiry;
 mod files;
 mod handshake;
@@ -31,11 +30,10 @@ use futures_lite::io::{AsyncRead, AsyncWrite};
 use futures_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, ClientConnection, CommonState, ServerConnection};
+use rustls::{ClientConfig, ClientConnection, CommonState, ServerConfig, ServerConnection};
 
 use self::certificate::Certificate;
 pub use self::connector::Connector;
-use self::exchange::ServerConfigs;
 pub use self::files::ClientFiles;
 use self::files::{CIPHERS, load, provider};
 use self::identity::Identity;
@@ -145,7 +143,7 @@ pub struct Tls {
 /// Both sides of a port with the same certificates.
 #[derive(Debug)]
 struct Sides {
-    server: ServerConfigs,
+    server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
     identities: Arc<[Identity; 2]>,
     trust: Option<Arc<Trust>>,
@@ -224,11 +222,9 @@ impl Tls {
         &self,
         mut stream: S,
     ) -> io::Result<TlsStream<S>> {
-        let received = handshake::receive_first(&mut stream).await?;
-        let sides = Arc::clone(&self.current());
-        let server = sides.server.choose(&received);
+        let server = Arc::clone(&self.current().server);
         let new = ServerConnection::new(Arc::clone(&server)).map_err(io::Error::other)?;
-        let done = handshake::complete(new, received, &mut stream, &self.pool).await?;
+        let done = handshake::complete(new, &mut stream, &self.pool).await?;
         self.check_names(&done)?;
         // The library has no other way to wrap a connection that exists.
         Ok(TlsAcceptor::from(server)
@@ -250,7 +246,7 @@ impl Tls {
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let new =
             ClientConnection::new(Arc::clone(&client), name.clone()).map_err(io::Error::other)?;
-        let done = handshake::connect(new, &mut stream, &self.pool).await?;
+        let done = handshake::complete(new, &mut stream, &self.pool).await?;
         self.check_names(&done)?;
         Ok(TlsConnector::from(client)
             .connect_with(name, stream, |new| *new = done)

@@ -12,38 +12,39 @@ import (
 	"kontiki/tests/member"
 )
 
-// TestKeyExchangeAsServer: on both ports, kontiki and etcd agree on the same key exchange with a client, without a retry.
+var exchanges = []tls.CurveID{tls.X25519MLKEM768, tls.CurveP384, tls.X25519, tls.CurveP256, tls.SecP256r1MLKEM768, tls.SecP384r1MLKEM1024}
+
+// TestKeyExchangeAsServer: both ports accept these key exchanges, as in etcd. Without ML-KEM, kontiki prefers P-384.
 func TestKeyExchangeAsServer(t *testing.T) {
 	t.Parallel()
 	client := chain(newDraft())
 	etcd, kontiki := securePair(t, client.present)
-	check := func(version uint16, want tls.CurveID, offered ...tls.CurveID) {
+	check := func(m *member.Member, version uint16, want tls.CurveID, retries bool, offered ...tls.CurveID) {
 		t.Helper()
 		config := client.config(version)
 		config.CurvePreferences = offered
-		for _, m := range []*member.Member{etcd, kontiki} {
-			for _, address := range []string{m.SecureAddress, strings.TrimPrefix(m.PeerURL, "https://")} {
-				checkExchange(t, m.Kind.Name, tls.Client(member.Must(net.Dial("tcp", address)), config), want)
-			}
+		for _, address := range []string{m.SecureAddress, strings.TrimPrefix(m.PeerURL, "https://")} {
+			checkExchange(t, m.Kind.Name, tls.Client(member.Must(net.Dial("tcp", address)), config), want, retries)
 		}
 	}
-	check(tls.VersionTLS13, tls.X25519MLKEM768)
-	check(tls.VersionTLS12, tls.X25519)
-	check(tls.VersionTLS13, tls.X25519, tls.X25519, tls.CurveP256, tls.CurveP384)
-	check(tls.VersionTLS13, tls.CurveP256, tls.CurveP256, tls.CurveP384)
-	for _, only := range []tls.CurveID{tls.X25519MLKEM768, tls.X25519, tls.CurveP256, tls.CurveP384} {
-		check(tls.VersionTLS13, only, only)
+	for _, m := range []*member.Member{etcd, kontiki} {
+		check(m, tls.VersionTLS13, tls.X25519MLKEM768, false)
+		for _, only := range exchanges {
+			check(m, tls.VersionTLS13, only, false, only)
+		}
 	}
+	check(kontiki, tls.VersionTLS12, tls.CurveP384, false)
+	check(kontiki, tls.VersionTLS13, tls.CurveP384, true, tls.X25519, tls.CurveP256, tls.CurveP384)
 	config := client.config(tls.VersionTLS13)
 	config.CurvePreferences = []tls.CurveID{tls.CurveP384}
 	config.NextProtos = slices.Repeat([]string{"http/1.1"}, 1000)
-	checkExchange(t, "a hello in several reads", tls.Client(member.Must(net.Dial("tcp", kontiki.SecureAddress)), config), tls.CurveP384)
+	checkExchange(t, "a hello in several reads", tls.Client(member.Must(net.Dial("tcp", kontiki.SecureAddress)), config), tls.CurveP384, false)
 }
 
-// TestKeyExchangeAsClient: `kontiki ctl` prefers ML-KEM. A server without it, such as an older member, needs no retry.
+// TestKeyExchangeAsClient: `kontiki ctl` offers each key exchange in this order. It sends keys for the first two.
 func TestKeyExchangeAsClient(t *testing.T) {
 	t.Parallel()
-	for rank, want := range []tls.CurveID{tls.X25519MLKEM768, tls.X25519} {
+	for rank, want := range exchanges {
 		listener := member.Must(net.ListenTCP("tcp", &net.TCPAddr{IP: net.ParseIP(loopback)}))
 		defer listener.Close()
 		member.Must(0, listener.SetDeadline(time.Now().Add(time.Minute)))
@@ -51,21 +52,21 @@ func TestKeyExchangeAsClient(t *testing.T) {
 			"--insecure-skip-tls-verify", "--dial-timeout=1m", "--command-timeout=1m", "get", "k")
 		member.Must(0, ctl.Start())
 		defer func() { _, _ = ctl.Process.Kill(), ctl.Wait() }()
-		// Like such a member, this server follows the client's order.
 		choose := func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 			config := chain(newDraft()).config(tls.VersionTLS13)
-			config.CurvePreferences = []tls.CurveID{hello.SupportedCurves[rank]}
+			config.CurvePreferences = []tls.CurveID{hello.SupportedCurves[rank%len(hello.SupportedCurves)]}
 			return config, nil
 		}
-		checkExchange(t, "ctl", tls.Server(member.Must(listener.Accept()), &tls.Config{GetConfigForClient: choose}), want)
+		retries := rank >= 2
+		checkExchange(t, "ctl", tls.Server(member.Must(listener.Accept()), &tls.Config{GetConfigForClient: choose}), want, retries)
 	}
 }
 
-func checkExchange(t *testing.T, other string, connection *tls.Conn, want tls.CurveID) {
+func checkExchange(t *testing.T, other string, connection *tls.Conn, want tls.CurveID, retries bool) {
 	t.Helper()
 	defer connection.Close()
 	err := connection.HandshakeContext(patient(t))
-	if state := connection.ConnectionState(); err != nil || state.CurveID != want || state.HelloRetryRequest {
+	if state := connection.ConnectionState(); err != nil || state.CurveID != want || state.HelloRetryRequest != retries {
 		t.Errorf("%s: %v, retry %t, error %v; want %v", other, state.CurveID, state.HelloRetryRequest, err, want)
 	}
 }
