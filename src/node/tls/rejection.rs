@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use kontiki_keys::KeyError;
-use rustls::{AlertDescription, CertificateError, Error, OtherError};
+use rustls::{AlertDescription, CertificateError, Error, OtherError, PeerMisbehaved};
 
 /// Reason why a certificate is rejected.
 #[derive(Debug, thiserror::Error)]
@@ -85,6 +85,10 @@ pub fn explain(error: Error) -> io::Error {
             alert_text(alert)
         ),
         Error::PeerIncompatible(_) => INCOMPATIBLE.to_owned(),
+        Error::PeerMisbehaved(PeerMisbehaved::ServerNameMustContainOneHostName) => {
+            "the client sent an invalid server name (SNI); set it to a host name without a port"
+                .to_owned()
+        }
         Error::InvalidMessage(_) => {
             "the other side sent invalid TLS; check that both sides use https".to_owned()
         }

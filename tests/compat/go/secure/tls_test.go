@@ -217,6 +217,8 @@ func TestSelfSigned(t *testing.T) {
 	peer := strings.TrimPrefix(members[1].PeerURL, "https://")
 	members[1].AwaitLog(t, "plain text where TLS is needed", func() { send(peer, nil, joinQuestion) })
 	members[1].AwaitLog(t, "uses the peer port instead of the client port", func() { send(peer, &tls.Config{InsecureSkipVerify: true}, request) })
+	withPort := &tls.Config{InsecureSkipVerify: true, ServerName: "localhost:2379"}
+	members[2].AwaitLog(t, "a host name without a port", func() { responds(members[2].SecureAddress, withPort, request, "HTTP") })
 }
 
 // TestLocalCluster: the etcdctl command that `local-cluster --tls` prints shows three members with https.
