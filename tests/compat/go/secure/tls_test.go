@@ -2,6 +2,7 @@ package secure
 
 import (
 	"bufio"
+	"crypto/ecdsa"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
@@ -209,6 +210,11 @@ func TestSelfSigned(t *testing.T) {
 	m.Kill(t)
 	m.Restart(t)
 	member.Must(health(m, config))
+	connection := member.Must(tls.Dial("tcp", m.SecureAddress, config))
+	defer connection.Close()
+	if curve := connection.ConnectionState().PeerCertificates[0].PublicKey.(*ecdsa.PublicKey).Params().Name; curve != "P-384" {
+		t.Errorf("generated keys use %s; the manual says P-384", curve)
+	}
 
 	const request = "GET / HTTP/1.1\r\n\r\n"
 	m.AwaitLog(t, "plain text where TLS is needed", func() { send(m.SecureAddress, nil, request) })
