@@ -56,6 +56,10 @@ impl Held {
         self
     }
 
+    pub(crate) fn groups(&self) -> Option<Groups> {
+        self.groups
+    }
+
     /// Returns an empty booking of the same client.
     pub(crate) fn sibling(&self, share: Share) -> Held {
         let mut held = self.budget.hold(share);

@@ -21,6 +21,24 @@ pub(super) struct Progress {
     pub(super) admissions: Instant,
 }
 
+/// Verdicts on a whole connection, at one tick.
+#[derive(Clone, Copy)]
+struct Stalls {
+    sends_nothing: bool,
+    reads_nothing: bool,
+    reads_no_page: bool,
+}
+
+impl Progress {
+    fn stalls(&mut self, now: Instant) -> Stalls {
+        Stalls {
+            sends_nothing: self.uploads.read(true, now).is_long(),
+            reads_nothing: Stall(now.since(self.responses)).is_long(),
+            reads_no_page: Stall(now.since(self.pages)).is_long(),
+        }
+    }
+}
+
 impl<S: Sink> Calls<S> {
     /// Returns whether calls may wait for other calls of this connection.
     pub(crate) fn has_waiting(&self) -> bool {
@@ -44,8 +62,9 @@ impl<S: Sink> Calls<S> {
         if let Some(&slot) = self.find(is_named).last() {
             self.find_user(slot);
         }
+        let stalls = self.progress.stalls(now);
         for slot in self.find(|_| true) {
-            let is_stalled = self.is_stalled(slot, is_alive);
+            let is_stalled = self.is_stalled(slot, stalls, is_alive);
             let call = &self.calls[slot as usize];
             let is_late = call.deadline.is_some_and(|deadline| deadline <= now);
             let lacks_leader =
@@ -67,7 +86,7 @@ impl<S: Sink> Calls<S> {
                 State::Recipe(call) if lacks_leader => call.recipe.end(status::NO_LEADER),
                 State::Receiving(_) if is_late => self.end(slot, &status::DEADLINE_EXCEEDED),
                 _ if is_stalled => self.park_or_abandon(slot),
-                State::Queued(queued) => self.end_if_overdue(slot, queued.share),
+                State::Queued(queued) => self.end_if_overdue(slot, queued.share, stalls),
                 State::Sending(_) | State::Large(_) | State::Passed(_)
                     if is_late && has_unsent(call) =>
                 {
@@ -90,11 +109,8 @@ impl<S: Sink> Calls<S> {
     }
 
     /// Reads the stall clock of a call. Returns whether its time is over.
-    fn is_stalled(&mut self, slot: u32, is_alive: bool) -> bool {
+    fn is_stalled(&mut self, slot: u32, stalls: Stalls, is_alive: bool) -> bool {
         let (call, now) = (&self.calls[slot as usize], self.now);
-        let sends_nothing = self.progress.uploads.read(true, now).is_long();
-        let [reads_nothing, reads_no_page] = [self.progress.responses, self.progress.pages]
-            .map(|last| Stall(now.since(last)).is_long());
         let is_needed =
             |share| self.edge.budget.is_contended(share) || is_alive && self.waits_for(share);
         let relay = self
@@ -105,23 +121,27 @@ impl<S: Sink> Calls<S> {
             let is_in_the_way = match call.state {
                 _ if call.is_write => false,
                 State::Large(_) => {
-                    reads_no_page
+                    stalls.reads_no_page
                         && (self.edge.has_waiting_readers()
                             || is_alive && self.has_waiting_readers())
                 }
                 State::Sending(_) => {
-                    reads_nothing && call.held.0 == Share::Listings && is_needed(Share::Listings)
+                    stalls.reads_nothing
+                        && call.held.0 == Share::Listings
+                        && is_needed(Share::Listings)
                 }
                 _ => relay.is_some_and(|relay| relay.is_full()),
             };
             // A passed watch may stay unread, as any watch. A call in the line waits for its turn on a busy link.
-            let owes = (relay.is_none() || is_in_the_way) && (!call.in_line || reads_nothing);
+            let owes =
+                (relay.is_none() || is_in_the_way) && (!call.in_line || stalls.reads_nothing);
             (owes, is_in_the_way, "a client does not read its responses")
         } else {
             let owes = call.is_uploading()
                 || matches!(call.state, State::Receiving(_))
                 || relay.is_some_and(|relay| relay.lacks_message(slot));
-            let is_in_the_way = call.is_uploading() && sends_nothing && is_needed(Share::Calls);
+            let is_in_the_way =
+                call.is_uploading() && stalls.sends_nothing && is_needed(Share::Calls);
             (
                 owes && !self.is_held_back(),
                 is_in_the_way,
@@ -136,10 +156,9 @@ impl<S: Sink> Calls<S> {
     }
 
     /// Ends a queued call at its deadline. Without one, the queues may stand still for as long as a request may take.
-    fn end_if_overdue(&mut self, slot: u32, share: Share) {
+    fn end_if_overdue(&mut self, slot: u32, share: Share, stalls: Stalls) {
         let call = &self.calls[slot as usize];
-        let is_sending =
-            share == Share::Calls && !self.progress.uploads.read(true, self.now).is_long();
+        let is_sending = share == Share::Calls && !stalls.sends_nothing;
         let since = call.asked.max(self.progress.admissions);
         let (end, status) = match call.deadline {
             Some(deadline) => (deadline, status::DEADLINE_EXCEEDED),

@@ -559,8 +559,8 @@ impl<S: Sink> Calls<S> {
             && request.write_bytes() >= LARGE_WRITE_BYTES
         {
             call.interest = Some(request.make_cancellable());
-            let user = self.user.as_deref().or(self.client.common_name.as_deref());
-            request.group = Groups::of(self.client.address, user).number();
+            let groups = self.held[Share::Calls as usize].groups();
+            request.group = groups.map_or(0, Groups::number);
         }
         let source = || self.source(slot);
         if !self.edge.submit(&self.session, shard, request, source) {
