@@ -42,7 +42,7 @@ impl Progress {
 impl<S: Sink> Calls<S> {
     /// Returns whether calls may wait for other calls of this connection.
     pub(crate) fn has_waiting(&self) -> bool {
-        self.queues.is_some() || self.has_waiting_readers()
+        !self.queues.is_unused() || self.has_waiting_readers()
     }
 
     fn has_waiting_readers(&self) -> bool {

@@ -101,8 +101,7 @@ pub(crate) struct Calls<S: Sink> {
     generation: u16,
     /// Bytes counted for all calls, by [`Share`].
     held: [Held; Share::COUNT],
-    /// Set while calls wait for memory.
-    queues: Option<Box<Queues>>,
+    queues: Queues,
     windows: Windows,
     /// Bytes that small requests may take in this turn without a further check.
     plenty_bytes: u64,
@@ -148,7 +147,7 @@ impl<S: Sink> Calls<S> {
             relay: None,
             generation: 0,
             held: Share::ALL.map(|(share, _)| edge.budget.hold(share).of(groups)),
-            queues: None,
+            queues: Queues::default(),
             plenty_bytes: 0,
             windows: Windows::default(),
             room: 0,
@@ -600,7 +599,7 @@ impl<S: Sink> Calls<S> {
                 self.advance(*slot);
             }
         }
-        are_ready |= self.queues.is_some() && self.admit_queued(cx);
+        are_ready |= !self.queues.is_unused() && self.admit_queued(cx);
         are_ready || !streams.is_empty()
     }
 
@@ -765,7 +764,7 @@ impl<S: Sink> Calls<S> {
         self.edge.config.metrics.observe(method, took);
         match &call.state {
             State::Stream(stream) => self.edge.watches.close(stream.number),
-            State::Queued(queued) => self.leave_queue(queued),
+            State::Queued(queued) => self.queues.remove(queued),
             State::Passed(_) => self.relay().close(slot),
             _ => {}
         }

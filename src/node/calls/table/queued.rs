@@ -27,19 +27,46 @@ use crate::wire::grpc::Assembler;
 /// Time for which a queue may stand still behind stalled uploads.
 const PASSING_DELAY: Duration = Duration::from_millis(500);
 
-/// Waiting calls of a connection, by [`Share`].
-pub(super) type Queues = [Queue; Share::COUNT];
+/// Calls of a connection that wait for memory. A share gets its queue with its first such call.
+#[derive(Default)]
+pub(super) struct Queues(Vec<(Share, Queue)>);
 
 #[derive(Default)]
-pub(super) struct Queue {
+struct Queue {
     /// Slot and wanted bytes of each call.
     calls: FairQueue<(u32, u64)>,
     waiter: Option<Waiter>,
 }
 
+impl Queues {
+    pub(super) fn is_unused(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Removes a call before its turn.
+    pub(super) fn remove(&mut self, queued: &Queued) {
+        let queue = self.of(queued.share);
+        queue.calls.remove(queued.turn);
+        queue.waiter.take_if(|_| queue.calls.is_empty());
+    }
+
+    fn of(&mut self, share: Share) -> &mut Queue {
+        let place = self.0.iter().position(|(other, _)| *other == share);
+        let place = place.unwrap_or_else(|| {
+            self.0.push((share, Queue::default()));
+            self.0.len() - 1
+        });
+        &mut self.0[place].1
+    }
+
+    fn call_count(&self) -> usize {
+        self.0.iter().map(|(_, queue)| queue.calls.len()).sum()
+    }
+}
+
 impl<S: Sink> Calls<S> {
     pub(crate) fn waits_for(&self, share: Share) -> bool {
-        self.queues.is_some() && self.queued(share).next().is_some()
+        !self.queues.is_unused() && self.queued(share).next().is_some()
     }
 
     /// Returns whether the client has a window for the rest of some message.
@@ -163,12 +190,16 @@ impl<S: Sink> Calls<S> {
     /// Runs a complete request on a loan, if stalled uploads have stopped the queue. Returns whether it did.
     pub(crate) fn pass_stalled(&mut self, slot: u32, size: u64) -> bool {
         let call = &self.calls[slot as usize];
-        let passes = matches!(&call.state, State::Queued(queued) if queued.missing_bytes == 0)
+        let State::Queued(queued) = &call.state else {
+            return false;
+        };
+        let passes = queued.missing_bytes == 0
             && self.now.since(call.asked.max(self.progress.admissions)) >= PASSING_DELAY
             && !self.must_yield()
             && (call.has_booked(Share::Loans, size)
                 || self.held[Share::Loans as usize].has_fair_room(size));
         if passes {
+            self.queues.remove(queued);
             self.resume(slot, Share::Loans, size);
             // The next pass polls the queue again.
             self.has_new_awaited = true;
@@ -229,7 +260,7 @@ impl<S: Sink> Calls<S> {
                 && let Some((slot, size)) = { self.queued(share).next() }
             {
                 let (held, room) = (&self.held[share as usize], self.room(share, size));
-                let queue = &mut self.queues.get_or_insert_default()[share as usize];
+                let queue = self.queues.of(share);
                 // Each call has its own deadline.
                 let waiter = queue
                     .waiter
@@ -244,16 +275,10 @@ impl<S: Sink> Calls<S> {
                 (has_admitted, self.progress.admissions) = (true, self.now);
             }
         }
-        if self.queued_count() == 0 {
-            self.queues = None;
+        if self.queues.call_count() == 0 {
+            self.queues = Queues::default();
         }
         has_admitted
-    }
-
-    pub(super) fn leave_queue(&mut self, queued: &Queued) {
-        let queue = &mut self.queues.get_or_insert_default()[queued.share as usize];
-        queue.calls.remove(queued.turn);
-        queue.waiter.take_if(|_| queue.calls.is_empty());
     }
 
     /// Takes bytes for a small request while memory is far from its limits. That is checked once for many requests.
@@ -293,7 +318,7 @@ impl<S: Sink> Calls<S> {
         }
         // Only a flood of small calls counts against a small call.
         let counted_max = match size <= EDGE_LIGHT_BYTES_MAX && share != Share::Waiting {
-            true => (self.calls.len() - self.queued_count()) as u64 * EDGE_LIGHT_BYTES_MAX,
+            true => (self.calls.len() - self.queues.call_count()) as u64 * EDGE_LIGHT_BYTES_MAX,
             false => u64::MAX,
         };
         self.held[share as usize].room(counted_max, size)
@@ -313,7 +338,7 @@ impl<S: Sink> Calls<S> {
     }
 
     pub(super) fn queue(&mut self, slot: u32, share: Share, size: u64, missing_bytes: usize) {
-        let queue = &mut self.queues.get_or_insert_default()[share as usize];
+        let queue = self.queues.of(share);
         let turn = queue
             .calls
             .push((0, 0), EDGE_CALL_BYTES + size, (slot, size));
@@ -339,19 +364,15 @@ impl<S: Sink> Calls<S> {
 
     /// Returns the slots and the sizes of the calls in a queue.
     pub(crate) fn queued(&self, share: Share) -> impl Iterator<Item = (u32, u64)> {
-        let calls = self
+        let queues = self
             .queues
+            .0
             .iter()
-            .flat_map(move |all| all[share as usize].calls.iter());
-        calls.map(|(_, call)| *call)
+            .filter(move |(other, _)| *other == share);
+        queues.flat_map(|(_, queue)| queue.calls.iter().map(|(_, call)| *call))
     }
 
-    fn queued_count(&self) -> usize {
-        let queues = self.queues.iter().flat_map(|all| all.iter());
-        queues.map(|queue| queue.calls.len()).sum()
-    }
-
-    /// Continues a call with `size` bytes of a share.
+    /// Continues a call that has left its queue, with `size` bytes of a share.
     fn resume(&mut self, slot: u32, share: Share, size: u64) {
         let call = &mut self.calls[slot as usize];
         call.end_stage(self.now);
@@ -359,7 +380,6 @@ impl<S: Sink> Calls<S> {
             unreachable!("a call leaves its queue when it ends");
         };
         let (method, message) = (call.method, call.message.clone());
-        self.leave_queue(&queued);
         if share != Share::Writes || size > 0 {
             self.hold(slot, share, size);
         }
