@@ -4,6 +4,7 @@
 //! shared cache line for writing. [`Budget::admits`] is the only test for room, and [`Held`] the only way to book bytes.
 
 pub(crate) mod fairness;
+pub(crate) mod loan;
 pub(crate) mod semaphore;
 pub(crate) mod stall;
 pub(crate) mod waiter;

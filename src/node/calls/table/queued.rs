@@ -15,12 +15,13 @@ use kontiki_etcd::api::method;
 use kontiki_etcd::api::{large, status};
 
 use super::{CALLS_FULL, Calls, LISTINGS_FULL, Sink};
+use crate::budget::loan::{DRAIN_FULL, Grant};
 use crate::budget::waiter::{Room, Waiter};
 use crate::budget::{Share, Urgency};
 use crate::calls::call::{Question, Queued, State};
 use crate::limits::{
     EDGE_CALL_BYTES, EDGE_CONNECTION_HELD_BYTES_MAX, EDGE_LARGE_BYTES, EDGE_LIGHT_BYTES_MAX,
-    EDGE_STREAM_TURN_BYTES, EDGE_STREAM_WINDOW_BYTES_NARROW,
+    EDGE_STREAM_TURN_BYTES,
 };
 use crate::wire::grpc::Assembler;
 
@@ -154,20 +155,15 @@ impl<S: Sink> Calls<S> {
         let held = queued.received.len() as u64;
         match has_room {
             _ if data.is_empty() || call.held.0 == Share::Loans => {}
-            // The other half is for the first bytes of further requests.
-            _ if queued.has_window && self.edge.budget.is_half_full(Share::Waiting) => {
-                self.refuse(
-                    slot,
-                    "a burst through a proxy exceeds the memory of clients",
-                );
+            _ if queued.has_window && !self.edge.budget.has_drain_room() => {
+                self.refuse(slot, DRAIN_FULL);
             }
             true => self.hold(slot, Share::Waiting, held),
             false => self.refuse(slot, CALLS_FULL),
         }
     }
 
-    /// Lends memory to a waiting request, and opens its window. `drains` opens it without a loan too. The request is
-    /// then rejected only if its bytes come and find no room, so a client that pauses behind a proxy costs no call.
+    /// Lends memory to a waiting request, and opens its window. `drains` opens it without a loan too.
     pub(crate) fn lend(&mut self, slot: u32, drains: bool) {
         let call = &mut self.calls[slot as usize];
         if let State::Queued(queued) = &mut call.state
@@ -175,12 +171,11 @@ impl<S: Sink> Calls<S> {
             && call.held.0 != Share::Loans
         {
             let size = queued.received.len() + queued.missing_bytes;
-            let has_loan = self.held[Share::Loans as usize].has_fair_room(size as u64);
-            let opens = has_loan || drains && size > EDGE_STREAM_WINDOW_BYTES_NARROW as usize;
-            if opens && !std::mem::replace(&mut queued.has_window, true) {
+            let grant = self.held[Share::Loans as usize].grant(size as u64, drains);
+            if grant.is_some() && !std::mem::replace(&mut queued.has_window, true) {
                 self.sink.extend_window(call.stream, size);
             }
-            if has_loan {
+            if grant == Some(Grant::Loan) {
                 queued.received.reserve_exact(queued.missing_bytes);
                 self.hold(slot, Share::Loans, size as u64);
             }

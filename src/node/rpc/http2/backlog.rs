@@ -38,7 +38,7 @@ pub(super) struct Backlog {
     blocked_until: Instant,
     /// Set if waiting requests borrow. New ones do so at once: in HAProxy, each of them blocks all others.
     pub(super) lends: bool,
-    /// Set if a gRPC request gets its window even without a loan. An HTTP body without a loan is rejected then.
+    /// Set if a request gets its window even without a loan.
     pub(super) drains: bool,
 }
 

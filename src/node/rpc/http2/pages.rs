@@ -46,27 +46,27 @@ impl PageStreams {
         self.0.is_empty()
     }
 
-    /// Returns whether a body has no memory, and so gets no window.
+    /// Returns whether a body waits for memory.
     pub(super) fn has_waiting(&self) -> bool {
         !self.is_empty() && self.bodies().any(RequestBody::lacks_room)
     }
 
     pub(super) fn is_uploading(&self) -> bool {
-        self.bodies().any(|body| body.booked_bytes() > 0)
+        self.bodies().any(RequestBody::is_uploading)
     }
 
     fn bodies(&self) -> impl Iterator<Item = &RequestBody> {
         self.0.iter().filter_map(PageStream::body)
     }
 
-    /// Lends memory to the waiting bodies, and opens their windows. `rejects` fails those that get none.
-    pub(super) fn lend(&mut self, connection: &mut Connection, rejects: bool) {
+    /// Lends memory to the waiting bodies, and opens their windows. `drains` opens them without a loan too.
+    pub(super) fn lend(&mut self, connection: &mut Connection, drains: bool) {
         for page in &mut self.0 {
             if let State::Receiving(request) = &mut page.state
-                && request.2.lacks_room()
+                && let Some(window) = request.2.lend(drains)
             {
                 page.stall = StallClock::default();
-                connection.extend_window(page.stream, request.2.take_loan(rejects));
+                connection.extend_window(page.stream, window);
             }
         }
     }
@@ -126,7 +126,7 @@ impl PageStreams {
         };
         if let State::Receiving(mut request) = page.state {
             page.stall.note(data.len(), edge.clock.now());
-            if request.2.booked_bytes() > 0 {
+            if request.2.is_uploading() {
                 backlog.note_upload(data.len(), &calls.sink);
             }
             page.unreleased_bytes += data.len();
@@ -191,19 +191,19 @@ impl PageStreams {
     /// Ends stalled requests. `is_alive` is set if the client responds to pings.
     pub(super) fn end_late(&mut self, edge: &Edge, calls: &mut Calls<Connection>, is_alive: bool) {
         let now = edge.clock.now();
-        let is_booked = |page: &PageStream| page.body().is_some_and(|body| body.booked_bytes() > 0);
+        let is_uploading = |page: &PageStream| page.body().is_some_and(RequestBody::is_uploading);
         // On a slow link, a body may wait long for its turn although the client sends.
         let blocks_uploads = (edge.budget.is_contended(Share::Calls)
             || is_alive && self.has_waiting())
             && self
                 .0
                 .iter_mut()
-                .all(|page| !is_booked(page) || page.stall.read(true, now).is_long());
+                .all(|page| !is_uploading(page) || page.stall.read(true, now).is_long());
         self.0.retain_mut(|page| {
             let (owes_progress, is_in_the_way) = match &page.state {
                 State::Receiving(request) => (
-                    !request.2.lacks_room() && !calls.is_held_back(),
-                    blocks_uploads && is_booked(page),
+                    (is_uploading(page) || !request.2.lacks_room()) && !calls.is_held_back(),
+                    blocks_uploads && is_uploading(page),
                 ),
                 State::Waiting(_) => (false, false),
                 State::Sending(rest, pieces) => (

@@ -1,7 +1,7 @@
 //! Body of an HTTP request, within the memory of clients.
 //!
 //! A body is booked whole, so half-received bodies cannot block each other. Without room, it waits in the same line as
-//! gRPC requests. Its connection asks the client for no more of it meanwhile, except with a loan.
+//! gRPC requests. Its connection asks the client for no more of it meanwhile, except by [`Grant`].
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -13,10 +13,13 @@ use kontiki_etcd::api::status::{self, Status};
 
 use super::body_size_bytes_max;
 use crate::budget::fairness::Groups;
+use crate::budget::loan::{DRAIN_FULL, Grant};
 use crate::budget::waiter::Waiter;
 use crate::budget::{Held, Share};
 use crate::calls::edge::Edge;
 use crate::limits::{EDGE_LIGHT_BYTES_MAX, EDGE_LOAN_DELAY, GATEWAY_CALL_BYTES};
+
+const BODIES_FULL: &str = "HTTP requests exceed their memory budget";
 
 pub(crate) struct RequestBody {
     bytes: Result<Vec<u8>, Status>,
@@ -31,6 +34,8 @@ pub(crate) struct RequestBody {
     /// Bytes that have arrived beyond both.
     unbooked: Held,
     waiter: Option<Waiter>,
+    /// Set once the client may send the body before its turn.
+    has_window: bool,
 }
 
 impl RequestBody {
@@ -50,6 +55,7 @@ impl RequestBody {
             unbooked: edge.budget.hold(Share::Waiting).of(groups),
             loan: edge.budget.hold(Share::Loans).of(groups),
             waiter: None,
+            has_window: false,
         }
     }
 
@@ -59,6 +65,11 @@ impl RequestBody {
 
     pub(crate) fn lacks_room(&self) -> bool {
         self.wanted_bytes().is_some()
+    }
+
+    /// Returns whether the client has a window for the whole body.
+    pub(crate) fn is_uploading(&self) -> bool {
+        self.has_window || self.booked_bytes() > 0
     }
 
     pub(crate) fn is_waiting(&self) -> bool {
@@ -71,18 +82,25 @@ impl RequestBody {
 
     /// Adds received bytes. Returns false once the request is refused, and the rest is of no use.
     pub(crate) fn push(&mut self, more: &[u8]) -> bool {
+        let is_drained = self.has_window && self.lacks_room() && !more.is_empty();
         if let Ok(bytes) = &mut self.bytes {
             let (size, size_max) = (bytes.len() + more.len(), body_size_bytes_max(&self.edge));
             let unbooked = size.saturating_sub(self.held.bytes() + self.loan.bytes());
             if size as u64 > size_max {
                 self.fail(Status::message_too_large(size as u64, size_max));
+            } else if is_drained && !self.edge.budget.has_drain_room() {
+                self.refuse(DRAIN_FULL);
             } else if unbooked as u64 <= EDGE_LIGHT_BYTES_MAX
                 || self.unbooked.has_fair_room(more.len() as u64)
             {
+                // Spare capacity would not be counted.
+                if is_drained {
+                    bytes.reserve_exact(more.len());
+                }
                 bytes.extend_from_slice(more);
                 self.unbooked.set(unbooked);
             } else {
-                self.refuse();
+                self.refuse(BODIES_FULL);
             }
         }
         self.bytes.is_ok()
@@ -102,27 +120,27 @@ impl RequestBody {
         while self.lacks_room() {
             let delay = async { clock.sleep(EDGE_LOAN_DELAY).await };
             or(poll_fn(|cx| self.poll_room(cx)), delay).await;
-            self.take_loan(false);
+            self.lend(false);
         }
     }
 
-    /// Borrows memory if the body lacks room, and returns its size. Without a loan, `rejects` fails a large body.
-    pub(crate) fn take_loan(&mut self, rejects: bool) -> usize {
-        match self.wanted_bytes() {
-            Some(size) if self.loan.has_fair_room(size) => {
-                self.waiter = None;
-                self.loan.set(size as usize);
-                // Booked bytes are subtracted from the measured heap, so they must be part of it.
-                if let Ok(bytes) = &mut self.bytes {
-                    bytes.reserve_exact((size as usize).saturating_sub(bytes.len()));
-                }
-                self.unbooked.set(0);
-                return size as usize;
+    /// Lends memory to a body that lacks room. Returns the window to open, which `drains` grants without a loan too.
+    pub(crate) fn lend(&mut self, drains: bool) -> Option<usize> {
+        let size = self.wanted_bytes()?;
+        if self.loan.grant(size, drains)? == Grant::Loan {
+            self.waiter = None;
+            self.loan.set(size as usize);
+            // Booked bytes are subtracted from the measured heap, so they must be part of it.
+            if let Ok(bytes) = &mut self.bytes {
+                bytes.reserve_exact((size as usize).saturating_sub(bytes.len()));
             }
-            Some(size) if rejects && size > EDGE_LIGHT_BYTES_MAX => self.refuse(),
-            _ => {}
+            self.unbooked.set(0);
         }
-        0
+        // A body of unknown size may exceed the guess.
+        let window = self
+            .size_bytes
+            .map_or(body_size_bytes_max(&self.edge), |_| size);
+        (!std::mem::replace(&mut self.has_window, true)).then_some(window as usize)
     }
 
     /// Waits until the complete body has room.
@@ -159,20 +177,19 @@ impl RequestBody {
         let patience = self.edge.config.request_timeout;
         match ready!(self.held.poll_book(&mut self.waiter, size, patience, cx)) {
             true => self.held.add(GATEWAY_CALL_BYTES),
-            false => self.refuse(),
+            false => self.refuse(BODIES_FULL),
         }
         self.unbooked.set(0);
         Poll::Ready(())
     }
 
-    fn refuse(&mut self) {
-        let reason = "HTTP requests exceed their memory budget";
+    fn refuse(&mut self, reason: &'static str) {
         self.edge.notes.overload_of(self.address, None, reason);
         self.fail(status::TOO_MANY_REQUESTS);
     }
 
     fn fail(&mut self, status: Status) {
-        (self.bytes, self.waiter) = (Err(status), None);
+        (self.bytes, self.waiter, self.has_window) = (Err(status), None, false);
         self.held.set(0);
         self.loan.set(0);
         self.unbooked.set(0);

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use h2::client::ResponseFuture;
 use kontiki_engine::shard::event::{LeaseResponse, Request, Response, WriteRequest};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_node::limits::{EDGE_CONGESTED_REQUESTS, EDGE_STALL_MS_MAX, EDGE_STREAMS_MAX};
@@ -199,36 +201,55 @@ fn requests_pass_stalled_uploads() {
 #[test]
 fn pause_behind_a_proxy_rejects_nothing() {
     run(async {
-        let core = congested(EdgeConfig {
-            held_bytes_max: 16 << 20,
-            ..EdgeConfig::default()
-        });
         let message = frame(&pb::PutRequest {
             value: vec![7; 1_000_000].into(),
             ..put("large")
         });
-        let mut calls = Vec::new();
-        for _ in 0..18 {
-            let (response, mut upload) = core
-                .client()
-                .await
-                .0
-                .send_request(head(PUT), false)
-                .unwrap();
-            upload.send_data(message.slice(..100), false).unwrap();
-            calls.push((response, upload));
-        }
-        for _ in 0..40 {
-            settle().await;
-            core.clock.advance(Duration::from_millis(50));
-        }
-        for (_, upload) in &mut calls {
-            upload.send_data(message.slice(100..), true).unwrap();
-        }
-        for (response, _upload) in calls {
+        let (_core, responses) = paused_burst(head(PUT), message).await;
+        for response in responses {
             assert_eq!(finish(response).await.unwrap().message, "");
         }
     });
+}
+
+/// Goal: the same holds for JSON, with and without a declared size.
+#[test]
+fn pause_behind_a_proxy_rejects_no_json() {
+    let body = format!(r#"{{"key":"YQ==","value":"{}"}}"#, "A".repeat(1_000_000));
+    let post = || http::Request::post("http://server/v3/kv/put");
+    for head in [post().header("content-length", body.len()), post()] {
+        run(async {
+            let (_core, responses) =
+                paused_burst(head.body(()).unwrap(), body.clone().into()).await;
+            for response in responses {
+                assert_eq!(response.await.unwrap().status(), 200);
+            }
+        });
+    }
+}
+
+/// Sends a request of 1 MB on each of more connections than get a loan, with a pause of 2 s after the first bytes.
+async fn paused_burst(head: http::Request<()>, body: Bytes) -> (Core, Vec<ResponseFuture>) {
+    let core = congested(EdgeConfig {
+        held_bytes_max: 16 << 20,
+        ..EdgeConfig::default()
+    });
+    let mut calls = Vec::new();
+    for _ in 0..18 {
+        let (mut client, _server) = core.client().await;
+        let (response, mut upload) = client.send_request(head.clone(), false).unwrap();
+        upload.send_data(body.slice(..5_000), false).unwrap();
+        calls.push((response, upload));
+    }
+    for _ in 0..40 {
+        settle().await;
+        core.clock.advance(Duration::from_millis(50));
+    }
+    let responses = calls.into_iter().map(|(response, mut upload)| {
+        upload.send_data(body.slice(5_000..), true).unwrap();
+        response
+    });
+    (core, responses.collect())
 }
 
 /// Goal: a JSON upload that waits behind another one of its connection has not stalled.
