@@ -2,8 +2,6 @@
 //!
 //! Only reads from that cluster, except with `--apply`, or with `--prove` and a way to fail its members.
 
-mod choice;
-mod conclusion;
 mod prove;
 
 use std::io;
@@ -12,10 +10,10 @@ use std::process::ExitStatus;
 
 use kontiki_engine::base::timeouts::{FixedTimeouts, TimeoutPolicy};
 use kontiki_node::client::{Client, in_parallel};
+use kontiki_node::observe::advice::conclusion::{Conclusion, Present};
 use kontiki_node::observe::advice::metrics::Metrics;
 use kontiki_node::observe::advice::timeouts::{Delays, SHARES};
 
-use self::conclusion::{Conclusion, Present};
 use crate::connect::flags::Flags;
 use crate::ctl::timeouts;
 use crate::terminal::failure::Failure;
@@ -95,7 +93,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
             "Rare stalls may be missing so far, so the advice is at least 250 ms. Run this again after the cluster has served its usual load for ten minutes."
         );
     }
-    let present = Present::read(&pages);
+    let present = Present::read(&Vec::from_iter(pages.iter().map(|(_, page)| page)));
     let estimate = Conclusion::new(present.as_ref(), &advice, delays.lacks_samples());
     let measured = arguments
         .experiment

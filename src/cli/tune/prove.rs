@@ -8,9 +8,9 @@ use std::process::Command;
 
 use kontiki_engine::base::advice::{Advice, ELECTION_MS_MAX};
 use kontiki_engine::base::timeouts::TimeoutSource;
+use kontiki_node::observe::advice::conclusion::Present;
 
 use super::Error;
-use super::conclusion::Present;
 use crate::connect::flags::Flags;
 use crate::terminal::output::say;
 

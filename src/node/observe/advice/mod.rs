@@ -3,6 +3,8 @@
 //! `kontiki ctl explain`, `kontiki tune` and the console gather the facts in their own ways, and share these rules. Must
 //! never do I/O.
 
+mod choice;
+pub mod conclusion;
 pub mod findings;
 pub mod histogram;
 pub mod metrics;

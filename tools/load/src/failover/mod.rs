@@ -7,7 +7,7 @@
 //! threads of their own.
 
 mod check;
-#[path = "../../../../src/cli/tune/choice.rs"]
+#[path = "../../../../src/node/observe/advice/choice.rs"]
 mod choice;
 mod clients;
 mod conclusion;

@@ -4,14 +4,14 @@
 
 use kontiki_engine::base::advice::{Advice, WINDOW_MINUTES};
 use kontiki_engine::base::timeouts::TimeoutSource;
-use kontiki_node::observe::advice::metrics::Metrics;
 
 use super::choice::{Alternative, is_clearly_faster, present_name};
+use super::metrics::Metrics;
 
 /// Timeouts in force, and the elections under them.
-pub(super) struct Present {
-    pub(super) heartbeat_ms: u64,
-    pub(super) election_ms: u64,
+pub struct Present {
+    pub heartbeat_ms: u64,
+    pub election_ms: u64,
     /// Longest election timeout of any member.
     longest_ms: u64,
     source: String,
@@ -21,20 +21,21 @@ pub(super) struct Present {
     leader_changes: u64,
 }
 
-pub(super) struct Conclusion {
-    pub(super) keeps: bool,
-    pub(super) sentence: String,
+pub struct Conclusion {
+    pub keeps: bool,
+    pub sentence: String,
 }
 
 impl Present {
     /// Takes the shortest timeout, because that member campaigns first. Returns `None` if no member reports any, as with etcd.
-    pub(super) fn read(pages: &[(String, Metrics)]) -> Option<Present> {
+    #[must_use]
+    pub fn read(pages: &[&Metrics]) -> Option<Present> {
         // The first series is that of the root shard.
         let first = |page: &Metrics, name: &str| Some(page.series(name).next()?.1 as u64);
         let each = |name: &'static str| {
             pages
                 .iter()
-                .filter_map(move |(_, page)| Some((first(page, name)?, page)))
+                .filter_map(move |&page| Some((first(page, name)?, page)))
         };
         let highest = |name| each(name).map(|(value, _)| value).max().unwrap_or(0);
         let (election_ms, page) =
@@ -49,7 +50,8 @@ impl Present {
         })
     }
 
-    pub(super) fn is(&self, source: TimeoutSource) -> bool {
+    #[must_use]
+    pub fn is(&self, source: TimeoutSource) -> bool {
         self.source == source.to_string()
     }
 
@@ -94,11 +96,8 @@ impl Present {
 }
 
 impl Conclusion {
-    pub(super) fn new(
-        present: Option<&Present>,
-        advice: &Advice,
-        lacks_samples: bool,
-    ) -> Conclusion {
+    #[must_use]
+    pub fn new(present: Option<&Present>, advice: &Advice, lacks_samples: bool) -> Conclusion {
         let election_ms = advice.election_ms;
         let advised = Alternative {
             heartbeat_ms: advice.heartbeat_ms,
