@@ -1,10 +1,12 @@
-//! Elections as this member has seen them, with their causes, for the console.
+//! Elections as this member has seen them, with their causes, for the console and the advice on timeouts.
 //!
 //! Runs on the shard's core, and infers a cause from the events of the peers. Must never decide or wait.
 
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use crossbeam::queue::ArrayQueue;
+use kontiki_engine::base::advice::WINDOW_MINUTES;
 use kontiki_engine::base::{Instant, MemberId, ShardId, Term};
 use kontiki_engine::raft::Body;
 use kontiki_engine::shard::Shard;
@@ -19,6 +21,15 @@ pub const ELECTIONS_MAX: usize = 64;
 /// Elections that the console has not taken yet. A new election displaces the oldest.
 pub static UNREAD: LazyLock<ArrayQueue<Election>> =
     LazyLock::new(|| ArrayQueue::new(ELECTIONS_MAX));
+
+/// Time of the last election that replaced a silent leader, in seconds since the Unix epoch.
+static AFTER_SILENCE_SECONDS: AtomicU64 = AtomicU64::new(0);
+
+/// Returns whether a shard has replaced a silent leader within the window of the advice.
+pub(crate) fn has_replaced_silent_leader() -> bool {
+    let last = AFTER_SILENCE_SECONDS.load(Ordering::Relaxed);
+    last > 0 && wall().as_secs().abs_diff(last) < 60 * (WINDOW_MINUTES as u64 - 1)
+}
 
 #[derive(Clone, Copy, Debug)]
 pub struct Election {
@@ -105,13 +116,18 @@ impl Observer {
             return;
         }
         let is_transfer = self.transfer_term == Some(term);
+        let cause = if is_transfer { Cause::Transfer } else { cause };
+        // A leader that returns after its step-down has only waited for its followers.
+        if cause == Cause::Timeout || cause == Cause::StepDown && leader != raft.id() {
+            AFTER_SILENCE_SECONDS.store(wall().as_secs(), Ordering::Relaxed);
+        }
         UNREAD.force_push(Election {
             time_ms: wall().as_millis() as u64,
             shard: shard.id(),
             term,
             leader,
             previous: last.map(|(leader, _)| leader),
-            cause: if is_transfer { Cause::Transfer } else { cause },
+            cause,
             leaderless_ms: last.map(|_| now.since(lost_at).as_secs_f64() * 1e3),
         });
     }

@@ -17,8 +17,8 @@ pub struct Present {
     source: String,
     /// Time for which the leader has measured delays; zero if no leader reports it.
     leader_seconds: u64,
-    /// Leaders after the first, since the start of the members.
-    leader_changes: u64,
+    /// Set if a recent election has followed silence. A longer timeout prevents no other election.
+    has_timed_out: bool,
 }
 
 pub struct Conclusion {
@@ -40,25 +40,30 @@ impl Present {
         let highest = |name| each(name).map(|(value, _)| value).max().unwrap_or(0);
         let (election_ms, page) =
             each("kontiki_election_timeout_milliseconds").min_by_key(|(ms, _)| *ms)?;
+        let leader_seconds = highest("kontiki_quorum_window_seconds");
+        // A follower that has missed a handover takes it for silence, so the leader's view counts.
+        let mut witnesses = pages.iter().filter(|page| {
+            leader_seconds == 0 || page.sum("kontiki_quorum_window_seconds") > Some(0.0)
+        });
+        // Older versions do not report the causes of their elections.
+        let has_new_leader = leader_seconds < 60 * (WINDOW_MINUTES as u64 - 1)
+            && highest("etcd_server_leader_changes_seen_total") > 1;
         Some(Present {
             heartbeat_ms: first(page, "kontiki_heartbeat_interval_milliseconds")?,
             election_ms,
             longest_ms: highest("kontiki_election_timeout_milliseconds"),
             source: page.label("kontiki_timeout_source", "source")?.to_owned(),
-            leader_seconds: highest("kontiki_quorum_window_seconds"),
-            leader_changes: highest("etcd_server_leader_changes_seen_total").saturating_sub(1),
+            leader_seconds,
+            has_timed_out: witnesses.any(|page| {
+                first(page, "kontiki_silent_leader_replaced")
+                    .map_or(has_new_leader, |value| value > 0)
+            }),
         })
     }
 
     #[must_use]
     pub fn is(&self, source: TimeoutSource) -> bool {
         self.source == source.to_string()
-    }
-
-    /// Returns whether the leader is the first, or has lasted for a whole window.
-    fn is_stable(&self) -> bool {
-        self.leader_seconds >= 60 * (WINDOW_MINUTES as u64 - 1)
-            || (self.leader_seconds > 0 && self.leader_changes == 0)
     }
 
     fn has_unequal_flags(&self) -> bool {
@@ -72,7 +77,7 @@ impl Present {
         }
         if advice.election_ms > self.election_ms {
             // An adaptive timeout rises by itself after a spurious election.
-            return is_adaptive || self.is_stable();
+            return is_adaptive || !self.has_timed_out;
         }
         !is_clearly_faster(advice.election_ms, self.election_ms)
             || self.is(TimeoutSource::LeaseReads)
@@ -88,7 +93,7 @@ impl Present {
         let name = present_name(&self.source, &ms);
         let elections = match leader_seconds {
             0 => "no leader reports its last election".to_owned(),
-            _ if self.is_stable() => format!("no election in the last {leader_seconds} s"),
+            _ if !self.has_timed_out => format!("no election in the last {leader_seconds} s"),
             _ => format!("last election {leader_seconds} s ago"),
         };
         format!("{name} (failover in about {ms} ms, {elections})")

@@ -26,6 +26,7 @@ pub(crate) use self::rare::RARE;
 use super::counters::{Counter, EdgeCounters};
 use super::recording::Recent;
 use crate::budget::{ClientMemory, Share};
+use crate::driver::elections::has_replaced_silent_leader;
 use crate::io::backend::Backend;
 use crate::io::meters::{METERS, register};
 use crate::io::stats::CoreStats;
@@ -171,6 +172,13 @@ impl Metrics {
         for (core, (clients, turns)) in self.cores().enumerate() {
             sheet.add_all(&[("core", &core.to_string())], core_rows(clients, turns));
         }
+        let row = (
+            GAUGE,
+            "kontiki_silent_leader_replaced",
+            "1 for nine minutes after an election that followed a leader's silence.",
+            has_replaced_silent_leader().into(),
+        );
+        sheet.add_all(&[], vec![row]);
         sheet.add_text("etcd_server_id", "server_id", &own.to_string());
         sheet
     }

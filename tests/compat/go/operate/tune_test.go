@@ -1,11 +1,14 @@
 package operate
 
 import (
+	"errors"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"regexp"
+	"slices"
 	"strings"
+	"syscall"
 	"testing"
 
 	"kontiki/tests/member"
@@ -79,6 +82,70 @@ func TestTuneConclusion(t *testing.T) {
 	}
 }
 
+const silence = "kontiki_silent_leader_replaced"
+
+// TestTuneAfterElections: a long delay raises a fixed timeout only if the leader has seen an election after silence.
+func TestTuneAfterElections(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		leader, follower, want string
+	}{
+		{" 0", " 0", "Keep the present"},
+		{" 0", " 1", "Keep the present"},
+		{" 1", " 0", "--election-timeout 6000`"},
+	} {
+		urls := serveDelays(t, "set", 250, 1500, 7, 2, silence+c.leader) + "," + serveDelays(t, "set", 250, 0, 0, 2, silence+c.follower)
+		prints(t, c.want, member.Subject(t).Binary, "tune", "--endpoints", urls)
+	}
+}
+
+// TestElectionAfterSilence: members report the replacement of a frozen leader, but no handover.
+func TestElectionAfterSilence(t *testing.T) {
+	t.Parallel()
+	members := member.Cluster(t, member.Subject(t), 3)
+	changeTimeouts(t, members[0], "set --heartbeat-interval=100 --election-timeout=50000")
+	for _, m := range members {
+		awaitSeries(t, m, "kontiki_election_timeout_milliseconds", 50000, 50000)
+	}
+	first := awaitLeader(t, members)
+	others := slices.DeleteFunc(slices.Clone(members), func(m *member.Member) bool { return m == first })
+	second := others[0]
+	// A busy machine may have caused an election at the start.
+	before := scrape(second.URL()).values[silence]
+	client, ctx := connect(t, first)
+	member.Must(client.MoveLeader(ctx, member.Must(client.Status(ctx, second.Address)).Header.MemberId))
+	awaitLeader(t, others)
+	awaitSeries(t, second, silence, before, before)
+
+	changeTimeouts(t, second, "set --heartbeat-interval=100 --election-timeout=1000 --force")
+	for _, m := range members {
+		awaitSeries(t, m, "kontiki_election_timeout_milliseconds", 1000, 1000)
+	}
+	second.Signal(syscall.SIGSTOP)
+	defer second.Signal(syscall.SIGCONT)
+	awaitSeries(t, first, silence, 1, 1)
+}
+
+// changeTimeouts runs `kontiki timeouts`. A new cluster raises its feature level first.
+func changeTimeouts(t *testing.T, m *member.Member, words string) {
+	member.Await(t, func() error {
+		return errorOf(output(t, m.Kind.Binary, strings.Fields("timeouts "+words+" --endpoints "+m.Address)...))
+	})
+}
+
+// awaitLeader returns the member that reports the delays of a majority.
+func awaitLeader(t *testing.T, members []*member.Member) (leader *member.Member) {
+	member.Await(t, func() error {
+		for _, leader = range members {
+			if scrape(leader.URL()).values["kontiki_quorum_window_seconds"] > 0 {
+				return nil
+			}
+		}
+		return errors.New("no leader reports delays")
+	})
+	return leader
+}
+
 // TestTuneUnequalFlags: one member with the advised timeout does not hide the long timeout of another.
 func TestTuneUnequalFlags(t *testing.T) {
 	t.Parallel()
@@ -100,7 +167,7 @@ func TestTuneProveWithLeaseReads(t *testing.T) {
 }
 
 // serveDelays returns the URL of a server with the metrics of a leader on a LAN.
-func serveDelays(t *testing.T, source string, timeout, syncMs, seconds, leaders int) string {
+func serveDelays(t *testing.T, source string, timeout, syncMs, seconds, leaders int, more ...string) string {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprintf(w, `etcd_disk_wal_fsync_duration_seconds_bucket{le="+Inf"} 1
 etcd_network_peer_round_trip_time_seconds_bucket{To="a",le="+Inf"} 1
@@ -114,6 +181,7 @@ kontiki_quorum_sync_longest_microseconds %d000
 kontiki_quorum_window_seconds %d
 etcd_server_leader_changes_seen_total %d
 `, source, timeout, syncMs, seconds, leaders)
+		fmt.Fprintln(w, strings.Join(more, "\n"))
 	}))
 	t.Cleanup(server.Close)
 	return server.URL
