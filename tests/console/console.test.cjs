@@ -119,7 +119,7 @@ async function threeMembers(t) {
       await shows(delays, `${member === leader ? "Log sync at" : "Round trip to"} ${member.name}`);
     }
     await shows(delays, "heartbeat interval 100 mselection timeout (flags) 5 s");
-    await shows(card(page, "Advice"), /--heartbeat-interval=\d+ --election-timeout=\d+|too long for any timeout/);
+    await shows(card(page, "Advice"), /the present timeout of 5000 ms|too long for any timeout/);
     await shows(card(page, "Recent elections"), "First leader");
     await assertNoMarkup();
   });

@@ -11,6 +11,7 @@ use kontiki_etcd::api::pb::etcdserverpb::ResponseHeader;
 use kontiki_etcd::api::{cluster, maintenance};
 use serde_json::{Value, json};
 
+use super::advice::conclusion::{Conclusion, Present};
 use super::advice::findings::Facts;
 use super::advice::histogram::Histogram;
 use super::advice::metrics::Metrics as Series;
@@ -143,7 +144,7 @@ fn members(facts: &Facts, root: &Figures) -> Value {
     rows.collect()
 }
 
-/// Returns the table and the advice of `kontiki tune` for this member alone.
+/// Returns the table and the conclusion of `kontiki tune` for this member alone.
 fn delays(series: &Series, own: MemberId) -> Value {
     let mut delays = Delays::default();
     delays.add_links(series, str::to_owned);
@@ -155,10 +156,16 @@ fn delays(series: &Series, own: MemberId) -> Value {
         };
         rows.iter().map(row).collect()
     };
+    // A former leader still has histograms, but `tune` follows the recent delays of the present leader.
+    let advice = delays.recent.as_ref().and_then(|_| delays.advice());
+    let present = Present::read(&[series]);
+    let conclusion =
+        advice.map(|advice| Conclusion::new(present.as_ref(), &advice, delays.lacks_samples()));
     json!({
         "links": rows(&delays.links),
         "disks": rows(&delays.disks),
-        "advice": delays.advice().map(|advice| advice.to_string()),
+        "is_measuring": delays.recent.is_some(),
+        "advice": conclusion.map(|conclusion| conclusion.sentence),
         "lacks_samples": delays.lacks_samples(),
     })
 }

@@ -1,6 +1,7 @@
 package operate
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
@@ -124,6 +125,22 @@ func TestElectionAfterSilence(t *testing.T) {
 	second.Signal(syscall.SIGSTOP)
 	defer second.Signal(syscall.SIGCONT)
 	awaitSeries(t, first, silence, 1, 1)
+}
+
+// TestConsoleAdvice: like `tune`, the console of a new leader keeps an adaptive timeout.
+func TestConsoleAdvice(t *testing.T) {
+	t.Parallel()
+	members := member.Cluster(t, member.Subject(t), 3)
+	changeTimeouts(t, members[0], "auto")
+	member.Await(t, func() error {
+		response := member.Must(http.Get(awaitLeader(t, members).URL() + "/ui/state"))
+		defer response.Body.Close()
+		var state struct{ Delays struct{ Advice string } }
+		if err := json.NewDecoder(response.Body).Decode(&state); !strings.HasPrefix(state.Delays.Advice, "Keep the adaptive") {
+			return fmt.Errorf("%v: %+v", err, state)
+		}
+		return nil
+	})
 }
 
 // changeTimeouts runs `kontiki timeouts`. A new cluster raises its feature level first.

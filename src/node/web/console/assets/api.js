@@ -24,7 +24,8 @@
  * @property {number} election_ms
  * @property {number} adapted_election_ms The election timeout in force.
  * @property {string} timeout_source
- * @property {{links: Delay[], disks: Delay[], advice: string | null, lacks_samples: boolean}} delays
+ * @property {{links: Delay[], disks: Delay[], is_measuring: boolean, advice: string | null,
+ *   lacks_samples: boolean}} delays
  * @property {Election[]} elections
  * @property {Sample | null} sample
  *

@@ -81,20 +81,19 @@ function delays(state) {
 
 /** @param {State} state */
 function advice(state) {
-  const { links, advice, lacks_samples } = state.delays;
+  const { is_measuring, advice, lacks_samples } = state.delays;
   const section = (/** @type {import("./dom.js").Child[]} */ ...children) => card("Advice", null, ...children);
   if (state.members.length === 1) return section(html("p", {}, "A single member needs no tuning."));
-  if (links.length === 0) {
+  if (!is_measuring) {
     const url = consoleUrl(state.members.find(({ id }) => id === state.leader && id !== state.id));
     const link = url && html("a", { href: `${url}#timeouts` }, "Open the leader's console.");
     return section(html("p", {}, "Only a leader measures round trips. ", link));
   }
   if (!advice) return section(html("p", {}, "The delays are too long for any timeout. Fix the slowest disk or link."));
-  const [flags, reason] = advice.split("\n");
+  const sentence = advice.split("`").map((part, at) => (at % 2 ? html("code", {}, part) : part));
   return section(
-    html("pre", {}, flags),
-    html("p", {}, reason, lacks_samples && " There are few samples so far, so rare stalls may be missing."),
-    html("p", "note", html("code", {}, "kontiki tune --apply"), " asks all members, and sets the advice if it helps."),
+    html("p", {}, ...sentence, lacks_samples && " There are few samples so far, so rare stalls may be missing."),
+    html("p", "note", html("code", {}, "kontiki tune --apply"), " asks all members, and follows this advice."),
   );
 }
 
