@@ -119,8 +119,14 @@ fn show(flags: &Flags, whole_cluster: bool) -> Outcome {
     outcome
 }
 
-/// Commits a policy through the first member that accepts it.
+/// Commits a policy, and prints it.
 pub(crate) fn change(flags: &Flags, policy: TimeoutPolicy, force: bool) -> Outcome {
+    commit(flags, policy, force)?;
+    print_line(format!("Committed for the whole cluster: {policy}"))
+}
+
+/// Commits a policy through the first member that accepts it.
+pub(crate) fn commit(flags: &Flags, policy: TimeoutPolicy, force: bool) -> Outcome {
     let mut client = flags.client()?;
     match client.call(&timeouts::request(policy, force)) {
         Err(failure) if failure.is(Refusal::TimeoutTooShort) => return Err(too_short(&mut client)),
@@ -131,7 +137,6 @@ pub(crate) fn change(flags: &Flags, policy: TimeoutPolicy, force: bool) -> Outco
         }
         response => response?,
     };
-    print_line(format!("Committed for the whole cluster: {policy}"))?;
     if let Ok(status) = client.call(&TimeoutsRequest {})
         && status.source == TimeoutSource::LeaseReads.to_string()
     {

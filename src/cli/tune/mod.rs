@@ -2,7 +2,9 @@
 //!
 //! Only reads from that cluster, except with `--apply`, or with `--prove` and a way to fail its members.
 
+mod json;
 mod prove;
+mod text;
 
 use std::io;
 use std::path::PathBuf;
@@ -12,9 +14,9 @@ use kontiki_engine::base::timeouts::{FixedTimeouts, TimeoutPolicy};
 use kontiki_node::client::{Client, in_parallel};
 use kontiki_node::observe::advice::conclusion::{Conclusion, Present};
 use kontiki_node::observe::advice::metrics::Metrics;
-use kontiki_node::observe::advice::timeouts::{Delays, SHARES};
+use kontiki_node::observe::advice::timeouts::Delays;
 
-use crate::connect::flags::Flags;
+use crate::connect::flags::{Flags, Format};
 use crate::ctl::timeouts;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::say;
@@ -57,7 +59,44 @@ pub(crate) enum Error {
 }
 
 pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
-    let pages = scrape(&arguments.flags)?;
+    let flags = &arguments.flags;
+    let pages = scrape(flags)?;
+    let delays = read_delays(&pages)?;
+    let advice = delays.advice();
+    if flags.write_out != Format::Json {
+        text::print(&pages, &delays, advice.as_ref());
+    }
+    let advice = advice.ok_or(Error::TooSlow)?;
+    let present = Present::read(&Vec::from_iter(pages.iter().map(|(_, page)| page)));
+    let estimate = Conclusion::new(present.as_ref(), &advice, delays.lacks_samples());
+    let measured = arguments.experiment.run(present.as_ref(), &advice, flags)?;
+    let fixed = FixedTimeouts::new(advice.heartbeat_ms, advice.election_ms);
+    let policy = TimeoutPolicy::Fixed(fixed.expect("an advice is valid"));
+    let applies = arguments.apply && !estimate.keeps;
+    if flags.write_out == Format::Json {
+        if applies {
+            timeouts::commit(flags, policy, false)?;
+        }
+        let mut report = json::report(&pages, &delays, &advice);
+        report["keep"] = measured.is_none().then_some(estimate.keeps).into();
+        report["conclusion"] = measured.unwrap_or(estimate.sentence).into();
+        report["applied"] = applies.into();
+        say!("{report}");
+        return Ok(());
+    }
+    if arguments.apply && estimate.keeps {
+        say!(
+            "--apply changes nothing. To use these timeouts anyway, pass them to `kontiki timeouts set`."
+        );
+    }
+    say!("\n{}", measured.unwrap_or(estimate.sentence));
+    if applies {
+        timeouts::change(flags, policy, false)?;
+    }
+    Ok(())
+}
+
+fn read_delays(pages: &[(String, Metrics)]) -> Result<Delays, Error> {
     let endpoint_of = |id: &str| {
         let has_id = |page: &Metrics| page.label("etcd_server_id", "server_id") == Some(id);
         let found = pages.iter().find(|(_, page)| has_id(page));
@@ -66,7 +105,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
         })
     };
     let mut delays = Delays::default();
-    for (endpoint, page) in &pages {
+    for (endpoint, page) in pages {
         if !delays.add_disk(page, format!("sync at {endpoint}")) {
             return Err(Error::NoSyncs(endpoint.clone()));
         }
@@ -77,39 +116,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
     if delays.links.is_empty() {
         return Err(Error::NoRoundTrips);
     }
-    print_in_force(&pages);
-    print_table(&delays);
-    match delays.commit_ms() {
-        ms if ms.is_finite() => say!("A commit takes up to {ms:.1} ms at the median."),
-        _ => say!("The median commit takes longer than the metrics can measure."),
-    }
-    if let Some(recent) = &delays.recent {
-        say!("\n{recent}");
-    }
-    let advice = delays.advice().ok_or(Error::TooSlow)?;
-    say!("\nShortest fixed timeouts that cover these delays:\n{advice}");
-    if delays.lacks_samples() {
-        say!(
-            "Rare stalls may be missing so far, so the advice is at least 250 ms. Run this again after the cluster has served its usual load for ten minutes."
-        );
-    }
-    let present = Present::read(&Vec::from_iter(pages.iter().map(|(_, page)| page)));
-    let estimate = Conclusion::new(present.as_ref(), &advice, delays.lacks_samples());
-    let measured = arguments
-        .experiment
-        .run(present.as_ref(), &advice, &arguments.flags)?;
-    if arguments.apply && estimate.keeps {
-        say!(
-            "--apply changes nothing. To use these timeouts anyway, pass them to `kontiki timeouts set`."
-        );
-    }
-    say!("\n{}", measured.unwrap_or(estimate.sentence));
-    if arguments.apply && !estimate.keeps {
-        let fixed = FixedTimeouts::new(advice.heartbeat_ms, advice.election_ms)
-            .expect("an advice is valid");
-        timeouts::change(&arguments.flags, TimeoutPolicy::Fixed(fixed), false)?;
-    }
-    Ok(())
+    Ok(delays)
 }
 
 /// Returns the endpoints that respond, with their metrics. Fails unless they are a majority.
@@ -134,47 +141,4 @@ fn scrape(flags: &Flags) -> Result<Vec<(String, Metrics)>, Error> {
         .into_iter()
         .map(|page| page.inspect_err(|error| eprintln!("Warning: {error}")));
     Ok(pages.flatten().collect())
-}
-
-fn print_in_force(pages: &[(String, Metrics)]) {
-    say!("In force:\n heartbeat  timeout       source  leaders seen");
-    for (endpoint, page) in pages {
-        // The first series is that of the root shard.
-        let first = |name| {
-            page.series(name)
-                .next()
-                .map_or("-".to_owned(), |(_, value)| value.to_string())
-        };
-        say!(
-            "{:>7} ms{:>6} ms{:>13}{:>14}  {endpoint}",
-            first("kontiki_heartbeat_interval_milliseconds"),
-            first("kontiki_election_timeout_milliseconds"),
-            page.label("kontiki_timeout_source", "source")
-                .unwrap_or("-")
-                .escape_debug()
-                .to_string(),
-            first("etcd_server_leader_changes_seen_total"),
-        );
-    }
-}
-
-fn print_table(delays: &Delays) {
-    say!("\nSince the members started:\n   samples     p50     p99  p99.99  (upper bounds in ms)");
-    let mut has_overflow = false;
-    for (name, histogram) in delays.rows() {
-        let [median, usual, tail] = SHARES.map(|share| match histogram.quantile_ms(share) {
-            ms if ms.is_finite() => format!("{ms:.1}"),
-            _ => {
-                has_overflow = true;
-                "over".to_owned()
-            }
-        });
-        say!(
-            "{:10}{median:>8}{usual:>8}{tail:>8}  {name}",
-            histogram.count()
-        );
-    }
-    if has_overflow {
-        say!("over: longer than the histogram's highest bucket, as after a freeze.");
-    }
 }

@@ -11,8 +11,8 @@ use kontiki_engine::base::timeouts::TimeoutSource;
 use kontiki_node::observe::advice::conclusion::Present;
 
 use super::Error;
-use crate::connect::flags::Flags;
-use crate::terminal::output::say;
+use crate::connect::flags::{Flags, Format};
+use crate::terminal::output::print_error;
 
 const LOAD_TOOL: &str = "kontiki-load";
 const ELECTION_MS_DEFAULT: u64 = 1_000;
@@ -74,6 +74,9 @@ impl Experiment {
         let server = std::env::current_exe().map_err(Error::NoLoadTool)?;
         let beside = Some(server.with_file_name(LOAD_TOOL)).filter(|path| path.exists());
         let mut command = Command::new(self.load.or(beside).unwrap_or(LOAD_TOOL.into()));
+        if flags.write_out == Format::Json {
+            command.stdout(std::io::stderr());
+        }
         command.args(["failover", "--sweep"]);
         command.args(self.fault_command.is_none().then_some("--fault=stop"));
         let is_on_cluster = self.ssh.is_some() || self.fault_command.is_some();
@@ -93,8 +96,8 @@ impl Experiment {
                 .args(["--ends-with-parent", "--present"])
                 .args(self.yes.then_some("--yes"));
         } else {
-            say!(
-                "\nThe experiment uses the CPUs, disk and loopback of this machine. To test the cluster's network, add --ssh."
+            print_error(
+                "\nThe experiment uses the CPUs, disk and loopback of this machine. To test the cluster's network, add --ssh.",
             );
             command.args(["--kontiki".into(), server]);
             command.args(["--data-dir".into(), self.out.join("data")]);

@@ -30,12 +30,10 @@ impl Present {
     /// Takes the shortest timeout, because that member campaigns first. Returns `None` if no member reports any, as with etcd.
     #[must_use]
     pub fn read(pages: &[&Metrics]) -> Option<Present> {
-        // The first series is that of the root shard.
-        let first = |page: &Metrics, name: &str| Some(page.series(name).next()?.1 as u64);
         let each = |name: &'static str| {
             pages
                 .iter()
-                .filter_map(move |&page| Some((first(page, name)?, page)))
+                .filter_map(move |&page| Some((page.of_root(name)?, page)))
         };
         let highest = |name| each(name).map(|(value, _)| value).max().unwrap_or(0);
         let (election_ms, page) =
@@ -49,13 +47,13 @@ impl Present {
         let has_new_leader = leader_seconds < 60 * (WINDOW_MINUTES as u64 - 1)
             && highest("etcd_server_leader_changes_seen_total") > 1;
         Some(Present {
-            heartbeat_ms: first(page, "kontiki_heartbeat_interval_milliseconds")?,
+            heartbeat_ms: page.of_root("kontiki_heartbeat_interval_milliseconds")?,
             election_ms,
             longest_ms: highest("kontiki_election_timeout_milliseconds"),
             source: page.label("kontiki_timeout_source", "source")?.to_owned(),
             leader_seconds,
             has_timed_out: witnesses.any(|page| {
-                first(page, "kontiki_silent_leader_replaced")
+                page.of_root("kontiki_silent_leader_replaced")
                     .map_or(has_new_leader, |value| value > 0)
             }),
         })

@@ -23,6 +23,12 @@ impl Metrics {
         })
     }
 
+    /// Returns the whole number in the first series of a metric, which is that of the root shard.
+    #[must_use]
+    pub fn of_root(&self, name: &str) -> Option<u64> {
+        Some(self.series(name).next()?.1 as u64)
+    }
+
     /// Returns the value of a label in the first series of a metric.
     #[must_use]
     pub fn label(&self, metric: &str, name: &str) -> Option<&str> {

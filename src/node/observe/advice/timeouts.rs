@@ -28,12 +28,12 @@ pub struct Delays {
 }
 
 /// Highest figures among the leaders of all shards.
-#[derive(Default)]
+#[derive(Default, serde::Serialize)]
 pub struct Recent {
     seconds: f64,
     round_trip_ms_usual: f64,
     round_trip_ms_longest: f64,
-    commit_ms_longest: f64,
+    sync_ms_longest: f64,
 }
 
 impl fmt::Display for Recent {
@@ -49,7 +49,7 @@ impl fmt::Display for Recent {
             "{:10.1} ms  longest round trip, or pause of the leader",
             self.round_trip_ms_longest
         )?;
-        write!(f, "{:10.1} ms  longest sync", self.commit_ms_longest)
+        write!(f, "{:10.1} ms  longest sync", self.sync_ms_longest)
     }
 }
 
@@ -80,7 +80,7 @@ impl Delays {
                 "kontiki_quorum_round_trip_longest_microseconds",
             ),
             (
-                &mut recent.commit_ms_longest,
+                &mut recent.sync_ms_longest,
                 "kontiki_quorum_sync_longest_microseconds",
             ),
         ] {
@@ -107,7 +107,7 @@ impl Delays {
             Some(recent) => [
                 recent.round_trip_ms_usual,
                 recent.round_trip_ms_longest,
-                recent.commit_ms_longest,
+                recent.sync_ms_longest,
             ],
             None => [
                 slowest(&self.links, USUAL),

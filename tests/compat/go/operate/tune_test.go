@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"os/exec"
 	"regexp"
 	"slices"
 	"strings"
@@ -181,6 +182,29 @@ func TestTuneProveWithLeaseReads(t *testing.T) {
 	if err != nil || strings.Contains(out, "--present") || !strings.Contains(out, "Keep the 1000 ms that lease reads need") {
 		t.Errorf("%v:\n%s", err, out)
 	}
+}
+
+// TestTuneJSON: standard output is one JSON object, also with --apply and --prove.
+func TestTuneJSON(t *testing.T) {
+	t.Parallel()
+	check := func(url, flags string, wanted ...string) error {
+		out, err := exec.CommandContext(t.Context(), member.Subject(t).Binary, strings.Fields("tune -w json --endpoints "+url+" "+flags)...).Output()
+		if err == nil && (!json.Valid(out) || slices.ContainsFunc(wanted, func(want string) bool { return !strings.Contains(string(out), want) })) {
+			t.Errorf("%s: want %s in:\n%s", flags, wanted, out)
+		}
+		return err
+	}
+	url := serveDelays(t, "lease-reads", 1000, 1, 590, 1)
+	for _, flags := range []string{"", "--apply", "--prove --load=echo"} {
+		member.Must(0, check(url, flags, `"election_ms":1000`, `"election_ms":50`, `"p99_ms":null`, `"sync_ms_longest":1.0`,
+			`"keep":true`, `"applied":false`, `"conclusion":"Keep the 1000 ms`))
+	}
+	members := member.Cluster(t, member.Subject(t), 3)
+	changeTimeouts(t, members[0], "set --heartbeat-interval=100 --election-timeout=50000")
+	leader := awaitLeader(t, members)
+	awaitSeries(t, leader, "kontiki_election_timeout_milliseconds", 50000, 50000)
+	member.Must(0, check(leader.Address, "--apply --command-timeout=1m", `"keep":false`, `"applied":true`))
+	awaitSeries(t, leader, "kontiki_election_timeout_milliseconds", 50, 40000)
 }
 
 // serveDelays returns the URL of a server with the metrics of a leader on a LAN.
