@@ -91,13 +91,13 @@ Example:
 
 Example:
   kontiki inspect --data-dir /var/lib/kontiki/data")]
-    Inspect,
+    Inspect(offline::Inspect),
     /// Check a stopped member's data directory; exit 1 on data loss
     #[command(after_help = "Accepts all flags and variables of a member.
 
 Example:
   kontiki verify --data-dir /var/lib/kontiki/data")]
-    Verify,
+    Verify(offline::Inspect),
     /// Salvage or truncate damaged data that no other member can restore
     #[command(after_help = "Accepts all flags and variables of a member.
 
@@ -246,9 +246,9 @@ fn with_configuration(
 
 impl Command {
     fn run(self, member_flags: &[String]) -> ExitCode {
-        let inspect = |name, on_loss| {
+        let inspect = |name, flags: offline::Inspect, on_loss| {
             with_configuration(Some(name), member_flags, |config, _| {
-                offline::inspect(&config, on_loss)
+                flags.run(&config, on_loss)
             })
         };
         match self {
@@ -264,8 +264,8 @@ impl Command {
             Command::Backup(backup) => backup.run(),
             Command::Migrate(migrate) => migrate.run(),
             Command::Restore(arguments) => arguments.run(),
-            Command::Inspect => inspect("inspect", ExitCode::SUCCESS),
-            Command::Verify => inspect("verify", ExitCode::FAILURE),
+            Command::Inspect(flags) => inspect("inspect", flags, ExitCode::SUCCESS),
+            Command::Verify(flags) => inspect("verify", flags, ExitCode::FAILURE),
             Command::Recover(recover) => match recover.check(member_flags) {
                 Ok(()) => with_configuration(Some("recover"), member_flags, |config, _| {
                     recover.run(&config)

@@ -29,14 +29,19 @@ pub(crate) fn normalize(words: &[String]) -> Vec<String> {
     normal
 }
 
-/// Splits a command line into the command with the flags of `recover`, and the flags of a member.
+/// Splits a command line into the command with its own flags, and the flags of a member.
 pub(crate) fn split_member_flags(words: &[String]) -> (Vec<String>, Vec<String>) {
     let (mut own, mut member_flags) = (words[..1].to_vec(), Vec::new());
     let mut rest = words[1..].iter().cloned();
     while let Some(word) = rest.next() {
+        let takes_value = matches!(
+            word.split('=').next(),
+            Some("--salvage" | "--write-out" | "-w")
+        );
         match word.as_str() {
-            "--salvage" => own.push(format!("{word}={}", rest.next().unwrap_or_default())),
-            _ if word == "--accept-cut" || word.starts_with("--salvage=") => own.push(word),
+            "--accept-cut" => own.push(word),
+            _ if takes_value && word.contains('=') => own.push(word),
+            _ if takes_value => own.push(format!("{word}={}", rest.next().unwrap_or_default())),
             _ => member_flags.push(word),
         }
     }

@@ -6,6 +6,7 @@ use kontiki_node::config::{Kind, Value};
 use super::error::Error;
 use super::files::DROP_IN_PATH;
 use super::inventory::{Host, Inventory};
+use super::outputs;
 use super::plan::Facts;
 use super::report::{Report, unit_settings};
 use super::ssh::quote;
@@ -71,19 +72,11 @@ pub(super) fn limits(
 
 /// Rejects limits under which a new cluster would begin full. `data` is the output of `kontiki verify`.
 pub(super) fn room(inventory: &Inventory, host: &Host, data: &Report) -> Result<(), Error> {
-    let mut sizes = Vec::from_iter(
-        data.numbers("last entry")
-            .into_iter()
-            .map(|[_, _, _, bytes]| bytes),
-    );
-    if sizes.is_empty() {
+    let sizes = Vec::from_iter(outputs::shards(data).iter().filter_map(|shard| {
         // Older programs print only the size of the file.
-        sizes.extend(
-            data.numbers("checkpoint")
-                .into_iter()
-                .map(|[_, _, _, bytes]| bytes),
-        );
-    }
+        let exact = shard.last_entry.map(|last| last.keyspace_bytes);
+        exact.or(shard.checkpoint_bytes)
+    }));
     let config = inventory.config(host);
     // Each shard has the whole quota.
     let largest = sizes

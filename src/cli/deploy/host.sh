@@ -266,9 +266,18 @@ set_aside() {
     fi
 }
 
+# json_flag COMMAND: prints nothing if the package is too old for JSON.
+json_flag() {
+    case "$(/usr/bin/kontiki "$1" --help)" in *--write-out*) echo --write-out=json ;; esac
+}
+
 # verify DIRECTORY
 verify() {
-    as_member /usr/bin/kontiki verify --data-dir "$1"
+    set -- --data-dir "$1"
+    # After a failure, the operator needs the text.
+    output=$(as_member /usr/bin/kontiki verify $(json_flag verify) "$@" 2>&1) ||
+        fail "$(as_member /usr/bin/kontiki verify "$@" 2>&1 && printf '%s\n' "$output")"
+    printf '%s\n' "$output"
 }
 
 # newest_snapshot HISTORY: prints the path of the last scheduled backup that may have this history.
@@ -283,13 +292,13 @@ newest_snapshot() {
 # snapshot_status PATH: prints the status of each shard.
 snapshot_status() {
     for file in "$1" "$1"/shard-?.db "$1"/shard-??.db; do
-        if [ -f "$file" ]; then as_member /usr/bin/kontiki ctl snapshot status --write-out fields "$file"; fi
+        if [ -f "$file" ]; then as_member /usr/bin/kontiki ctl snapshot status --write-out json "$file"; fi
     done
 }
 
 # list_archive ARCHIVE FLAG...
 list_archive() {
-    as_member timeout --verbose 120 /usr/bin/kontiki restore --list "$@"
+    as_member timeout --verbose 120 /usr/bin/kontiki restore --list $(json_flag restore) "$@"
 }
 
 clear_staging() {

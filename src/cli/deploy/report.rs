@@ -53,16 +53,7 @@ impl Report {
         serde_json::from_str(self.value("identity")?).ok()
     }
 
-    /// Returns the numbers in each line of a fact. Omits a line that has more or fewer.
-    pub(super) fn numbers<const COUNT: usize>(&self, fact: &str) -> Vec<[u64; COUNT]> {
-        let parse = |line: &str| {
-            let numbers = line.split([' ', ',']).filter_map(|word| word.parse().ok());
-            numbers.collect::<Vec<u64>>().try_into().ok()
-        };
-        self.values(fact).filter_map(parse).collect()
-    }
-
-    fn values<'a>(&'a self, fact: &str) -> impl Iterator<Item = &'a str> {
+    pub(super) fn values<'a>(&'a self, fact: &str) -> impl Iterator<Item = &'a str> {
         self.0
             .lines()
             .filter_map(move |line| line.strip_prefix(fact)?.strip_prefix(' '))

@@ -2,30 +2,22 @@
 
 use std::cmp::Reverse;
 
+use kontiki_node::server::ShardReport;
+
 use super::error::Error;
 use super::inventory::Host;
+use super::outputs;
 use super::report::Report;
 use super::ssh::quote;
 use super::steps::Deployment;
 use super::survey::State;
 use crate::terminal::output::say;
 
-/// End of a shard's log.
-struct LogEnd {
-    index: u64,
-    /// Highest index that the member knows to be committed.
-    commit: u64,
-    /// Term of the last entry. Older programs print neither this nor the revisions.
-    term: Option<u64>,
-    /// Revisions at `index` and at `commit`.
-    revisions: Option<(u64, u64)>,
-}
-
 /// Backup that may have the survivor's history.
 struct FoundBackup {
     place: String,
     /// Last revision of each shard.
-    revisions: Result<Vec<u64>, Doubt>,
+    revisions: Result<Vec<i64>, Doubt>,
     error: fn(String, Doubt) -> Error,
 }
 
@@ -33,11 +25,11 @@ struct FoundBackup {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Doubt {
     #[error("has revision {0}, and the survivor only {1}; use the backup with --restore")]
-    Newer(u64, u64),
+    Newer(i64, i64),
     #[error(
         "has revision {0}, but the survivor's writes after revision {1} may be uncommitted and differ from it; use the backup with --restore"
     )]
-    Uncommitted(u64, u64),
+    Uncommitted(i64, i64),
     #[error(
         "cannot be compared, because the inventory's package is too old; use the package of this version"
     )]
@@ -70,19 +62,17 @@ impl Deployment<'_> {
         compare_backups(&own, backups)
     }
 
-    fn read_logs(&self, host: &Host) -> Result<Vec<LogEnd>, Error> {
-        let ends = log_ends(&Report(self.ssh(host).run("verify $state/data")?));
-        for LogEnd {
-            index,
-            commit,
-            term,
-            ..
-        } in &ends
-        {
-            let term = term.map_or("unknown".into(), |term| term.to_string());
+    fn read_logs(&self, host: &Host) -> Result<Vec<ShardReport>, Error> {
+        let ends = outputs::shards(&Report(self.ssh(host).run("verify $state/data")?));
+        for end in &ends {
+            let term = end
+                .last_entry
+                .map_or("unknown".into(), |last| last.term.to_string());
             say!(
-                "      {}: last term {term}, last index {index}, at least {commit} committed",
-                host.name
+                "      {}: last term {term}, last index {}, at least {} committed",
+                host.name,
+                end.last_index,
+                end.commit_index
             );
         }
         match ends.is_empty() {
@@ -101,7 +91,7 @@ impl Deployment<'_> {
         let status = self.read_backup(host, &format!("snapshot_status {}", quote(path)))?;
         Ok(Some(FoundBackup {
             place: format!("{path} on {}", host.name),
-            revisions: status.map(|status| status.numbers::<1>("\"Revision\"").concat()),
+            revisions: status.map(|status| outputs::snapshot_revisions(&status)),
             error: Error::NewerSnapshot,
         }))
     }
@@ -113,7 +103,8 @@ impl Deployment<'_> {
         };
         let cluster = saved.identity().map(|identity| identity.cluster);
         let listing = self.read_backup(host, &follower.list_call(self.inventory))?;
-        let revisions = listing.map(|listing| last_revisions(&listing.0, cluster.as_deref()));
+        let revisions =
+            listing.map(|listing| outputs::archive_revisions(&listing, cluster.as_deref()));
         Ok(revisions.transpose().map(|revisions| FoundBackup {
             place: format!("{} on {}", follower.archive, host.name),
             revisions,
@@ -130,47 +121,13 @@ impl Deployment<'_> {
     }
 }
 
-/// Parses the output of `kontiki verify`.
-fn log_ends(report: &Report) -> Vec<LogEnd> {
-    let mut entries = report.numbers("last entry").into_iter();
-    // The line `log` ends with the member's current term, which says nothing about its entries.
-    let end = |[index, commit, _]: [u64; 3]| {
-        let (term, revisions) = entries
-            .next()
-            .map(|[term, last, committed, _]| (term, (last, committed)))
-            .unzip();
-        LogEnd {
-            index,
-            commit,
-            term,
-            revisions,
-        }
-    };
-    report.numbers("log").into_iter().map(end).collect()
-}
-
-/// Returns the ends of the last timeline in the output of `kontiki restore --list`, except those of other clusters.
-fn last_revisions(listing: &str, cluster: Option<&str>) -> Option<Vec<u64>> {
-    let id = |text: &str| u64::from_str_radix(text, 16).ok();
-    let may_be_own = |timeline: &&str| {
-        let listed = timeline
-            .split(", cluster ")
-            .nth(1)
-            .and_then(|rest| id(rest.lines().next()?));
-        listed.zip(cluster.and_then(id)).is_none_or(|(a, b)| a == b)
-    };
-    let timeline = Report(listing.rsplit("\ntimeline ").find(may_be_own)?.into());
-    let ranges = (0..).map_while(|shard| timeline.numbers(&format!("  shard {shard}:")).pop());
-    Some(ranges.map(|[_, last]| last).collect())
-}
-
 /// Fails if the survivor `name` may have a committed entry that `own` lacks.
-fn compare_logs(own: &[LogEnd], other: &[LogEnd], name: &str) -> Result<(), Error> {
-    let lacks = |a: &[LogEnd], b: &[LogEnd]| a.iter().zip(b).any(|(a, b)| a.may_lack(b));
+fn compare_logs(own: &[ShardReport], other: &[ShardReport], name: &str) -> Result<(), Error> {
+    let lacks = |a: &[ShardReport], b: &[ShardReport]| a.iter().zip(b).any(|(a, b)| may_lack(a, b));
     match (lacks(own, other), lacks(other, own)) {
         (false, _) => Ok(()),
         (true, false) => Err(Error::NewerLog(name.into())),
-        (true, true) if own.iter().any(|end| end.term.is_none()) => {
+        (true, true) if own.iter().any(|end| end.last_entry.is_none()) => {
             Err(Error::NoTerms(name.into()))
         }
         (true, true) => Err(Error::NewerShard(name.into())),
@@ -179,10 +136,10 @@ fn compare_logs(own: &[LogEnd], other: &[LogEnd], name: &str) -> Result<(), Erro
 
 /// Compares the newest backup first, because the operator restores the backup that the error names. An unreadable backup
 /// may be the newest.
-fn compare_backups(own: &[LogEnd], mut backups: Vec<FoundBackup>) -> Result<(), Error> {
+fn compare_backups(own: &[ShardReport], mut backups: Vec<FoundBackup>) -> Result<(), Error> {
     backups.sort_by_key(|backup| {
         let revisions = backup.revisions.as_ref().ok();
-        revisions.map(|all| Reverse(all.iter().copied().fold(0, u64::saturating_add)))
+        revisions.map(|all| Reverse(all.iter().copied().fold(0, i64::saturating_add)))
     });
     backups.into_iter().try_for_each(|backup| {
         let outcome = backup.revisions.and_then(|all| compare_backup(own, &all));
@@ -191,7 +148,7 @@ fn compare_backups(own: &[LogEnd], mut backups: Vec<FoundBackup>) -> Result<(), 
 }
 
 /// Fails unless `own` has committed each revision of a backup. A later leader may have replaced uncommitted entries.
-fn compare_backup(own: &[LogEnd], revisions: &[u64]) -> Result<(), Doubt> {
+fn compare_backup(own: &[ShardReport], revisions: &[i64]) -> Result<(), Doubt> {
     if revisions.len() != own.len() {
         let (found, expected) = (revisions.len(), own.len());
         return Err(Doubt::Unreadable(format!(
@@ -200,21 +157,22 @@ fn compare_backup(own: &[LogEnd], revisions: &[u64]) -> Result<(), Doubt> {
     }
     own.iter()
         .zip(revisions)
-        .try_for_each(|(end, &saved)| match end.revisions {
+        .try_for_each(|(end, &saved)| match end.last_entry {
             None => Err(Doubt::OldPackage),
-            Some((last, _)) if saved > last => Err(Doubt::Newer(saved, last)),
-            Some((_, committed)) if saved > committed => Err(Doubt::Uncommitted(saved, committed)),
+            Some(last) if saved > last.revision => Err(Doubt::Newer(saved, last.revision)),
+            Some(last) if saved > last.committed_revision => {
+                Err(Doubt::Uncommitted(saved, last.committed_revision))
+            }
             Some(_) => Ok(()),
         })
 }
 
-impl LogEnd {
-    /// Returns whether `other` may have a committed entry that this log lacks. Orders logs as an election does.
-    fn may_lack(&self, other: &LogEnd) -> bool {
-        let terms = self.term.zip(other.term);
-        let is_older = terms.is_none_or(|(own, others)| (own, self.index) < (others, other.index));
-        other.commit > self.index || other.index > self.commit && is_older
-    }
+/// Returns whether `other` may have a committed entry that `own` lacks. Orders logs as an election does.
+fn may_lack(own: &ShardReport, other: &ShardReport) -> bool {
+    let entries = own.last_entry.zip(other.last_entry);
+    let is_older =
+        entries.is_none_or(|(a, b)| (a.term, own.last_index) < (b.term, other.last_index));
+    other.commit_index > own.last_index || other.last_index > own.commit_index && is_older
 }
 
 #[cfg(test)]
@@ -222,18 +180,19 @@ mod tests {
     use super::*;
 
     /// Takes the last term, last index and commit index of each shard. Term 0 stands for an older program.
-    fn logs(shards: &[[u64; 3]]) -> Vec<LogEnd> {
-        let mut text = String::new();
-        for [term, index, commit] in shards {
-            text +=
-                &format!("log         up to index {index}, at least {commit} committed, term 9\n");
-            if *term > 0 {
-                text += &format!(
-                    "last entry  term {term}, revision {index}, at least {commit} committed, keyspace of 1 bytes\n"
-                );
-            }
-        }
-        log_ends(&Report(text))
+    fn logs(shards: &[[u64; 3]]) -> Vec<ShardReport> {
+        let shard = |&[term, last_index, commit_index]: &[u64; 3]| ShardReport {
+            last_index,
+            commit_index,
+            checkpoint_bytes: None,
+            last_entry: (term > 0).then_some(kontiki_node::server::LastEntry {
+                term,
+                revision: last_index.cast_signed(),
+                committed_revision: commit_index.cast_signed(),
+                keyspace_bytes: 1,
+            }),
+        };
+        shards.iter().map(shard).collect()
     }
 
     /// Goal: the longer log of a replaced leader loses, and logs without an order are rejected in both directions.
@@ -263,7 +222,7 @@ mod tests {
     #[test]
     fn backups_are_compared() {
         let own = logs(&[[2, 5, 5], [2, 90, 8]]);
-        let check = |own: &[LogEnd], saved: &[u64], expected| {
+        let check = |own: &[ShardReport], saved: &[i64], expected| {
             let outcome = format!("{:?}", compare_backup(own, saved));
             assert!(outcome.contains(expected), "{saved:?}: {outcome}");
         };
@@ -278,7 +237,7 @@ mod tests {
     /// Goal: the error names an unreadable backup, or else the newest, in any order of the hosts.
     #[test]
     fn newest_backup_is_named() {
-        let found = |revision: Option<u64>| FoundBackup {
+        let found = |revision: Option<i64>| FoundBackup {
             place: format!("{revision:?}"),
             revisions: revision
                 .map(|last| vec![last])
@@ -292,18 +251,5 @@ mod tests {
             let outcome = compare_backups(&logs(&[[2, 5, 5]]), revisions.map(found).into());
             assert!(format!("{outcome:?}").contains(expected), "{outcome:?}");
         }
-    }
-
-    /// Goal: only the last range of each shard counts, and only in the last timeline of this cluster.
-    #[test]
-    fn listing_is_parsed() {
-        let listing = "timeline 1, cluster b\n  shard 0: revisions 1 to 99, times T to T\ntimeline 2, cluster a\n  \
-            shard 0: revisions 1 to 3, times T to T\n  shard 0: revisions 5 to 7, times T to T\n  \
-            shard 1: revisions 1 to 2, times T to T\n";
-        assert_eq!(last_revisions(listing, Some("0a")), Some(vec![7, 2]));
-        assert_eq!(last_revisions(listing, None), Some(vec![7, 2]));
-        assert_eq!(last_revisions(listing, Some("b")), Some(vec![99]));
-        assert_eq!(last_revisions(listing, Some("c")), None);
-        assert_eq!(last_revisions("", Some("a")), Some(vec![]));
     }
 }

@@ -8,7 +8,7 @@ use kontiki_node::datadir::media::skip_probes;
 use kontiki_node::server;
 
 use crate::member;
-use crate::terminal::output::{print, report};
+use crate::terminal::output::{WriteOut, fail, print, print_json, report};
 use crate::terminal::progress;
 
 #[derive(clap::Args)]
@@ -21,15 +21,26 @@ pub(crate) struct Recover {
     accept_cut: bool,
 }
 
-/// Prints the contents of a data directory, and exits with `on_loss` if data is lost.
-pub(crate) fn inspect(config: &Config, on_loss: ExitCode) -> ExitCode {
-    skip_probes();
-    match progress::show_io("checking", || server::inspect(config)) {
-        Ok(found) if found.is_damaged => {
-            print(&found.text);
-            on_loss
-        }
-        outcome => report(outcome.map(|found| found.text)),
+#[derive(clap::Args)]
+pub(crate) struct Inspect {
+    /// Format of the output
+    #[arg(short, long, value_name = "FORMAT", default_value = "simple")]
+    write_out: WriteOut,
+}
+
+impl Inspect {
+    /// Prints the contents of a data directory, and exits with `on_loss` if data is lost.
+    pub(crate) fn run(&self, config: &Config, on_loss: ExitCode) -> ExitCode {
+        skip_probes();
+        let found = match progress::show_io("checking", || server::inspect(config)) {
+            Ok(found) => found,
+            Err(error) => return fail(error),
+        };
+        let success = match self.write_out {
+            WriteOut::Simple => print(&found.text),
+            WriteOut::Json => print_json(&found),
+        };
+        if found.is_damaged { on_loss } else { success }
     }
 }
 

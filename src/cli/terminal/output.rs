@@ -9,6 +9,18 @@ use kontiki_node::io::systemd;
 
 use crate::terminal::progress;
 
+/// Value of `--write-out`.
+#[derive(Clone, Copy, PartialEq, clap::ValueEnum)]
+pub(crate) enum WriteOut {
+    Simple,
+    Json,
+}
+
+/// Prints a value as one line of JSON.
+pub(crate) fn print_json(value: &impl serde::Serialize) -> ExitCode {
+    print(&(serde_json::to_string(value).expect("all keys are strings") + "\n"))
+}
+
 /// Prints a line.
 macro_rules! say {
     ($($format:tt)*) => {{

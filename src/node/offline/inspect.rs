@@ -2,17 +2,41 @@
 
 use std::fmt::Write as _;
 
+use serde::{Deserialize, Serialize};
+
 use super::member::{Found, Member, OfflineError};
 use crate::config::Config;
 use crate::datadir::unreadable;
 
-/// Findings about the data of a member.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// Findings about the data of a member. The fields are those of `--write-out json`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     /// Lines for an operator.
     pub text: String,
     /// Whether something is lost.
     pub is_damaged: bool,
+    /// Shards in the order of their ids.
+    pub shards: Vec<ShardReport>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardReport {
+    pub last_index: u64,
+    /// Highest index that the member knows to be committed.
+    pub commit_index: u64,
+    pub checkpoint_bytes: Option<u64>,
+    /// `None` if something is lost.
+    pub last_entry: Option<LastEntry>,
+}
+
+/// State after the last entry of a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastEntry {
+    pub term: u64,
+    pub revision: i64,
+    /// Highest revision that the member knows to be committed.
+    pub committed_revision: i64,
+    pub keyspace_bytes: u64,
 }
 
 /// Reads and checks everything in the directories of `config`, and changes nothing.
@@ -20,20 +44,25 @@ pub struct Report {
 /// # Errors
 /// [`OfflineError`]: nothing can be said about the data.
 pub fn inspect(config: &Config) -> Result<Report, OfflineError> {
-    let reports = Member::open(config)?
-        .iter()
-        .map(inspect_shard)
-        .collect::<Result<Vec<_>, _>>()?;
-    Ok(Report {
-        is_damaged: reports.iter().any(|report| report.is_damaged),
-        text: reports.into_iter().map(|report| report.text).collect(),
-    })
+    let mut report = Report::default();
+    for member in Member::open(config)? {
+        let shard = inspect_shard(&member, &mut report.text)?;
+        report.is_damaged |= shard.last_entry.is_none();
+        report.shards.push(shard);
+    }
+    Ok(report)
 }
 
-fn inspect_shard(member: &Member) -> Result<Report, OfflineError> {
+fn inspect_shard(member: &Member, text: &mut String) -> Result<ShardReport, OfflineError> {
     let found = member.examine()?;
-    let mut text = member.heading();
-    describe(member, &found, &mut text);
+    let mut shard = ShardReport {
+        last_index: found.last_index.0,
+        commit_index: found.hard_state.commit.0,
+        checkpoint_bytes: found.checkpoint.as_ref().map(|file| file.size_bytes),
+        last_entry: None,
+    };
+    text.push_str(&member.heading());
+    describe(member, &found, text);
     if let Some(damage) = found.covered {
         let _ = writeln!(
             text,
@@ -61,18 +90,19 @@ fn inspect_shard(member: &Member) -> Result<Report, OfflineError> {
         // Frees its memory for the replay.
         drop(found.checkpoint);
         let (mut state, committed) = member.replay_intact()?;
+        let last = shard.last_entry.insert(LastEntry {
+            term: state.position().term.0,
+            revision: state.committed_revision(),
+            committed_revision: committed,
+            keyspace_bytes: state.keyspace_mut().size_bytes(),
+        });
         let _ = writeln!(
             text,
             "last entry  term {}, revision {}, at least {committed} committed, keyspace of {} bytes\nnothing is lost",
-            state.position().term,
-            state.committed_revision(),
-            state.keyspace_mut().size_bytes()
+            last.term, last.revision, last.keyspace_bytes
         );
     }
-    Ok(Report {
-        text,
-        is_damaged: found.loss.is_some() || member.known.rebuild.is_some(),
-    })
+    Ok(shard)
 }
 
 fn describe(member: &Member, found: &Found, text: &mut String) {

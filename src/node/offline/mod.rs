@@ -16,7 +16,7 @@ mod salvage;
 pub use accept_cut::{AcceptCutError, accept_cut};
 pub use force::ForceError;
 pub use import::ImportError;
-pub use inspect::{Report, inspect};
+pub use inspect::{LastEntry, Report, ShardReport, inspect};
 pub use manifest::{Manifest, SavedShard, SourceState};
 pub use member::OfflineError;
 pub use restore::{POINT_DIRECTORY, RestoreCommand, RestoreError, check_backup, restore};

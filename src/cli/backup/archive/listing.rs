@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use serde::{Deserialize, Serialize};
+
 use super::verify::verify;
 use super::{Archive, ArchiveError, Catalog, Manifest, Result, with_retries};
 use crate::changes::{numbers_text, time_text};
-use crate::terminal::output::say;
+use crate::terminal::output::{WriteOut, print_json, say};
 
 /// Passes over an archive whose snapshots expire meanwhile.
 const PASS_COUNT_MAX: usize = 5;
@@ -16,12 +18,82 @@ pub(super) struct Range {
     times_ms: (i64, i64),
 }
 
+/// Output of `--write-out json`. Times have the form of `--to-time`.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Listing {
+    /// Faults outside the timelines.
+    faults: Vec<String>,
+    /// Oldest first.
+    pub(crate) timelines: Vec<Timeline>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Timeline {
+    id: i64,
+    /// Cluster id in hexadecimal.
+    pub(crate) cluster: String,
+    snapshots: Vec<ListedSnapshot>,
+    /// Ranges of each shard, oldest first.
+    pub(crate) shards: Vec<Vec<ListedRange>>,
+    faults: Vec<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct ListedSnapshot {
+    time: String,
+    revisions: Vec<i64>,
+}
+
+/// Each pair is the first and the last point.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ListedRange {
+    pub(crate) revisions: (i64, i64),
+    times: (String, String),
+}
+
+impl Listing {
+    fn fault_count(&self) -> usize {
+        let inside = self.timelines.iter().map(|timeline| timeline.faults.len());
+        self.faults.len() + inside.sum::<usize>()
+    }
+
+    fn print(&self, format: WriteOut) {
+        if format == WriteOut::Json {
+            print_json(self);
+            return;
+        }
+        self.faults.iter().for_each(|fault| say!("fault: {fault}"));
+        for timeline in &self.timelines {
+            say!("timeline {}, cluster {}", timeline.id, timeline.cluster);
+            for ListedSnapshot { time, revisions } in &timeline.snapshots {
+                let revisions = numbers_text(revisions.iter().copied());
+                say!("  snapshot of {time} at revision {revisions}");
+            }
+            for (shard, ranges) in timeline.shards.iter().enumerate() {
+                for range in ranges {
+                    let ((first, last), (begin, end)) = (range.revisions, &range.times);
+                    say!("  shard {shard}: revisions {first} to {last}, times {begin} to {end}");
+                }
+            }
+            for fault in &timeline.faults {
+                say!("  fault: {fault}");
+            }
+        }
+    }
+}
+
 /// Prints the listing, and returns the number of faults. With `verifies`, reads every object.
-pub(super) fn print(archive: &Archive, mut catalog: Catalog, verifies: bool) -> Result<usize> {
+pub(super) fn print(
+    archive: &Archive,
+    mut catalog: Catalog,
+    verifies: bool,
+    format: WriteOut,
+) -> Result<usize> {
     let mut pass_count = 1;
     loop {
-        let (snapshots, mut lines) = (catalog.snapshots(), Vec::new());
-        let fault_count = describe(archive, catalog, verifies, &mut lines)?;
+        let snapshots = catalog.snapshots();
+        let listing = describe(archive, catalog, verifies)?;
+        let fault_count = listing.fault_count();
         if fault_count > 0 && pass_count < PASS_COUNT_MAX {
             // The index keeps a lost snapshot, and drops an expired one.
             catalog = with_retries(|| Catalog::load(archive))?;
@@ -31,26 +103,17 @@ pub(super) fn print(archive: &Archive, mut catalog: Catalog, verifies: bool) -> 
                 continue;
             }
         }
-        for line in lines {
-            say!("{line}");
-        }
+        listing.print(format);
         return Ok(fault_count);
     }
 }
 
-/// Adds the listing to `lines`, and returns the number of faults.
-fn describe(
-    archive: &Archive,
-    mut catalog: Catalog,
-    verifies: bool,
-    lines: &mut Vec<String>,
-) -> Result<usize> {
+fn describe(archive: &Archive, mut catalog: Catalog, verifies: bool) -> Result<Listing> {
     let timelines = BTreeSet::from_iter(catalog.snapshots().iter().map(|snapshot| snapshot.0));
-    let mut fault_count = 0;
-    if let Some(fault) = catalog.index_fault() {
-        lines.push(format!("fault: {fault}"));
-        fault_count += 1;
-    }
+    let mut listing = Listing::default();
+    listing
+        .faults
+        .extend(catalog.index_fault().map(|fault| fault.to_string()));
     for &timeline in &timelines {
         let mut faults = Vec::new();
         if verifies {
@@ -61,23 +124,25 @@ fn describe(
         let root = shards.first().map(|(root, _)| root);
         let root = root.or(catalog.head(timeline, 0));
         let cluster = root.map_or(0, |root| root.cluster);
-        lines.push(format!("timeline {timeline}, cluster {cluster:x}"));
+        let mut listed = Timeline {
+            id: timeline,
+            cluster: format!("{cluster:x}"),
+            ..Timeline::default()
+        };
         for (taken_ms, manifest) in &snapshots {
-            let revisions = numbers_text(manifest.positions().map(|shard| shard.revision));
-            lines.push(format!(
-                "  snapshot of {} at revision {revisions}",
-                time_text(*taken_ms)
-            ));
+            listed.snapshots.push(ListedSnapshot {
+                time: time_text(*taken_ms),
+                revisions: manifest.positions().map(|shard| shard.revision).collect(),
+            });
         }
         for shard in shards.iter().map(|(position, _)| position.shard) {
             faults.extend(catalog.head_fault(timeline, shard));
-            for range in ranges(&catalog, timeline, shard, &snapshots, &mut faults) {
-                let (first, last) = range.revisions;
-                let (begin, end) = (time_text(range.times_ms.0), time_text(range.times_ms.1));
-                lines.push(format!(
-                    "  shard {shard}: revisions {first} to {last}, times {begin} to {end}"
-                ));
-            }
+            let ranges = ranges(&catalog, timeline, shard, &snapshots, &mut faults);
+            let ranges = ranges.iter().map(|range| ListedRange {
+                revisions: range.revisions,
+                times: (time_text(range.times_ms.0), time_text(range.times_ms.1)),
+            });
+            listed.shards.push(ranges.collect());
         }
         if let Some((_, newest)) = snapshots.last()
             && timelines.last() == Some(&timeline)
@@ -85,12 +150,10 @@ fn describe(
             let change = catalog.index.user_change_after(timeline, newest);
             faults.extend(change.map(ArchiveError::OlderUsers));
         }
-        for fault in &faults {
-            lines.push(format!("  fault: {fault}"));
-        }
-        fault_count += faults.len();
+        listed.faults = faults.iter().map(ToString::to_string).collect();
+        listing.timelines.push(listed);
     }
-    Ok(fault_count)
+    Ok(listing)
 }
 
 /// Returns a timeline's snapshots that lack no object, each with its time.

@@ -12,7 +12,7 @@ mod bucket;
 mod catalog;
 mod check;
 mod index;
-mod listing;
+pub(crate) mod listing;
 mod name;
 mod replay;
 mod restore;

@@ -19,7 +19,7 @@ use super::{
     revisions_text, with_retries,
 };
 use crate::changes::{Position, numbers_text, time_text};
-use crate::terminal::output::{print_error, say};
+use crate::terminal::output::{WriteOut, print_error, say};
 use crate::terminal::progress;
 
 /// Uncertainty of a point in time above which the user is warned.
@@ -27,6 +27,7 @@ const UNCERTAINTY_MS_MAX: i64 = 2_000;
 const HEADING: &str = "Archive of `kontiki backup --follow`";
 
 #[derive(clap::Args)]
+#[command(group = clap::ArgGroup::new("listing").args(["list", "verify"]).multiple(true))]
 pub(crate) struct PointFlags {
     /// Restore this revision; with shards, one revision for each, comma-separated
     #[arg(long, value_name = "REVISION", value_delimiter = ',', help_heading = HEADING)]
@@ -46,6 +47,9 @@ pub(crate) struct PointFlags {
     /// Like --list, and also read and replay every object; exit 1 on any fault
     #[arg(long, conflicts_with_all = ["to_revision", "to_time", "timeline", "save"], help_heading = HEADING)]
     verify: bool,
+    /// Format of --list and --verify
+    #[arg(short, long, value_name = "FORMAT", default_value = "simple", requires = "listing", help_heading = HEADING)]
+    write_out: WriteOut,
     #[command(flatten)]
     bucket: BucketFlags,
 }
@@ -128,7 +132,7 @@ impl PointFlags {
             return Err(PointError::Empty(command.file.clone()));
         }
         if self.list || self.verify {
-            return match listing::print(&archive, catalog, self.verify)? {
+            return match listing::print(&archive, catalog, self.verify, self.write_out)? {
                 0 => Ok(String::new()),
                 count => Err(PointError::Faults(count)),
             };

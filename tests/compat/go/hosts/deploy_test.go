@@ -339,6 +339,7 @@ func TestContinuousBackup(t *testing.T) {
 	second.run("systemctl is-enabled kontiki-follower")
 	revision := member.Must(s.connect(first).Put(t.Context(), "key", "value")).Header.Revision
 	second.await(fmt.Sprintf("kontiki restore /var/lib/kontiki/archive --to-revision %d --data-dir /tmp/restored", revision))
+	contains(t, second.run("kontiki restore /var/lib/kontiki/archive --list -w json"), fmt.Sprintf(`,%d],"times":`, revision))
 	contains(t, member.Must(s.try("--status")), "backup runs on m1")
 	second.run("systemctl stop kontiki-follower")
 	_, err = s.try("--status")

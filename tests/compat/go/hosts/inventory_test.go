@@ -59,6 +59,7 @@ func TestInventoryAlone(t *testing.T) {
 
 	h.run("systemctl stop kontiki; rm -r /var/lib/kontiki/data")
 	s.hosts[0].run("systemctl stop kontiki")
+	contains(t, s.hosts[0].run("runuser -u kontiki -- kontiki verify -w json --data-dir /var/lib/kontiki/data"), `"last_entry":{"term":`)
 	if out := s.once("--recover", "m0"); !regexp.MustCompile(`m0: last term \d`).MatchString(out) {
 		t.Error("the recovery has not read the term of the last entry")
 	}
