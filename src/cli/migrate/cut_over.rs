@@ -32,6 +32,8 @@ reads, so move them all first.";
 const FORCE_WARNING: &str = "\
 This lets the new cluster serve without stopping the source. Revisions that were not copied are lost. If the source
 comes back, both clusters accept writes.";
+const ROOT_PASSWORD: &str = "\
+If the new members have --root-password-file, the cut-over changes root's password to the one in that file.";
 const STILL_SERVES: &str =
     "the source still serves: finish without --force, so that no write is lost";
 const STOP_SOURCE: &str = "\
@@ -66,7 +68,7 @@ pub(super) fn finish(
     let error = match prepared.and_then(|()| cut(&mut copier)) {
         Ok(revision) => {
             return print_line(format!(
-                "The new cluster serves, after revision {revision} of the source.\n{STOP_SOURCE}"
+                "The new cluster serves, after revision {revision} of the source.\n{ROOT_PASSWORD}\n{STOP_SOURCE}"
             ));
         }
         Err(error) => error,
@@ -194,7 +196,7 @@ pub(super) fn force(mut target: Target, source: Option<Client>, is_confirmed: bo
     target.step(&MigrationStep::Promote { alarm_id, revision })?;
     print_line(format!(
         "The new cluster serves, after revision {revision} of the source. Later revisions are lost.\n\
-         Make sure that the source never serves again."
+         {ROOT_PASSWORD}\nMake sure that the source never serves again."
     ))
 }
 
@@ -252,7 +254,9 @@ fn unfinished_state(target: &mut Target) -> Outcome<Option<MigrationResponse>> {
 }
 
 fn print_finished() -> Outcome {
-    print_line(format!("The new cluster serves.\n{STOP_SOURCE}"))
+    print_line(format!(
+        "The new cluster serves.\n{ROOT_PASSWORD}\n{STOP_SOURCE}"
+    ))
 }
 
 fn alarm(action: AlarmAction, alarm_id: u64) -> AlarmRequest {
@@ -267,6 +271,7 @@ fn confirm(warning: &str, is_confirmed: bool) -> Outcome {
     if is_confirmed {
         return Ok(());
     }
+    let warning = format!("{warning}\n{ROOT_PASSWORD}");
     if !std::io::stdin().is_terminal() {
         return Err(Failure::error(format!("{warning}\nAdd --yes to confirm")));
     }

@@ -161,7 +161,8 @@ func TestMigrationWithPasswords(t *testing.T) {
 	_, err := s.try("--status")
 	contains(t, fmt.Sprint(err), "may fail until `kontiki migrate finish`")
 
-	h.await("kontiki migrate finish --yes --max-hold 1m" + flags)
+	h.await("kontiki migrate finish --yes --max-hold 1m" + flags + " >/root/finished")
+	contains(t, h.run("cat /root/finished"), "changes root's password")
 	h.await("systemctl show --property StatusText kontiki-follower | grep following")
 	contains(t, member.Must(s.try("--status")), "backup runs on m0")
 	h.await("kontiki ctl" + target + " --user root:new get kept | grep kept")
