@@ -5,7 +5,6 @@ package hosts
 import (
 	"fmt"
 	"os"
-	"strings"
 	"testing"
 
 	"kontiki/tests/member"
@@ -31,11 +30,22 @@ func (s *site) waitsForItsDisk(h *host) {
 	h.await("systemctl is-active kontiki")
 }
 
-// backUpWithoutID runs the backup script with `keep: 1`, as if the member reported no history id. It returns "COUNT kept".
-func (h *host) backUpWithoutID(times int) string {
-	return h.run(`export STATE_DIRECTORY=/root/backups; mkdir -p $STATE_DIRECTORY; set -- https://` + h.address + `:2379 1
-		kontiki() { /usr/bin/kontiki "$@"; rm -f incomplete/history-id; }
-		` + strings.Repeat(". /etc/kontiki/backup.sh; ", times) + `echo $(ls | wc -l) kept`)
+// TestRetentionWithoutHistoryID: the backup script has the rules of `kontiki backup --keep`. For a source such as etcd, the
+// cluster id and the revision tell histories apart.
+func TestRetentionWithoutHistoryID(t *testing.T) {
+	s := newSite(t, bootHosts(t, 1))
+	h := s.hosts[0]
+	s.more = "backup: {schedule: '2099-01-01', keep: 1}"
+	s.apply()
+	run(t, "cp", member.Newest(t).Binary, h.root+"/root/etcd")
+	// Each source is a new cluster.
+	for i, source := range []struct{ token, call string }{{"a", "put k v"}, {"a", "get k"}, {"b", "put k v"}} {
+		h.run(fmt.Sprintf("systemd-run --unit source%[1]d /root/etcd --data-dir /root/%[1]d --initial-cluster-token %s", i, source.token))
+		h.await("kontiki ctl " + source.call)
+		contains(t, h.run(`export STATE_DIRECTORY=/root/backups; mkdir -p $STATE_DIRECTORY; set -- 127.0.0.1:2379 1
+			kontiki() { env -i /usr/bin/kontiki "$@"; }
+			. /etc/kontiki/backup.sh; . /etc/kontiki/backup.sh; systemctl stop 'source*'; echo $(ls | wc -l) kept`), fmt.Sprint(i+1, " kept"))
+	}
 }
 
 // TestMissingDisk: a host that has served never starts empty by itself. A new history deletes no older backup.
@@ -60,18 +70,10 @@ func TestMissingDisk(t *testing.T) {
 	h.run("systemctl start kontiki-backup")
 	unlabelled := h.run(backUp + "rm .*.history-id; ls")
 	earlier := h.run(backUp + "ls | tail -1")
-	contains(t, h.backUpWithoutID(2), "1 kept")
 	s.apply("--remove", "--delete-data")
 	s.apply()
 	contains(t, h.run("systemctl reset-failed; "+backUp+backUp+"test $(ls | wc -l) = 3; ls"), unlabelled, earlier)
-	h.await("journalctl | grep 'has 2 backups of another or an unknown history'")
-
-	// The new cluster has passed the old revision.
-	s.put(h, "a", "b")
-	contains(t, h.backUpWithoutID(2), "2 kept")
-	// The source of a migration is replaced, so only the revision changes.
-	h.run("sed -i 's/ / 9/' /root/backups/.lineage")
-	contains(t, h.backUpWithoutID(2), "3 kept")
+	h.await("journalctl | grep 'has 2 older backups of another or an unknown history'")
 }
 
 // TestOperationsAfterACutLink: a leader that was cut off has the longest log, but its successor and the backups have

@@ -66,7 +66,7 @@ func TestOperationsOfTheManual(t *testing.T) {
 	s.apply()
 	s.program = ""
 	printed := s.once()
-	contains(t, hosts[0].backUpWithoutID(2), "1 kept")
+	hosts[0].run("systemctl start kontiki-backup; systemctl start kontiki-backup; test $(ls /var/lib/kontiki-backups | wc -l) = 1")
 	sh := func(script string) string { return member.Must(s.shell(printed, script)) }
 	sh(`for user in root ann; do kontiki ctl user add $user:secret; kontiki ctl user grant-role $user root; done
 		kontiki ctl auth enable; cp test.pki/root.pem leaked.pem`)
