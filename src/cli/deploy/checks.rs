@@ -1,7 +1,10 @@
 //! Checks of new settings against a host and its data, made before any member stops. No I/O.
 
+use kontiki_engine::base::advice::{Advice, Latencies, RETRANSMISSION_MS_SHORT};
 use kontiki_engine::base::limits::QUOTA_BYTES_DEFAULT;
-use kontiki_node::config::{Kind, Value};
+use kontiki_etcd::api::pb::kontiki::TimeoutsResponse;
+use kontiki_etcd::api::pb::kontiki::timeout_policy::Kind as Policy;
+use kontiki_node::config::{Kind, Value, flags};
 
 use super::error::Error;
 use super::files::DROP_IN_PATH;
@@ -12,6 +15,7 @@ use super::report::{Report, unit_settings};
 use super::ssh::quote;
 
 const QUOTA: &str = "quota-backend-bytes";
+const ELECTION: &str = "election-timeout";
 const BUDGET: &str = "memory-budget-bytes";
 /// Least `max-request-bytes`. A lower value was probably meant in another unit.
 pub(super) const REQUEST_BYTES_MIN: u64 = 1 << 10;
@@ -68,6 +72,64 @@ pub(super) fn limits(
         at_least(host, name, limit, before.min(needed))?;
     }
     Ok(())
+}
+
+/// Rejects an election timeout that `kontiki timeouts set` would reject, unless the host already has it or a shorter one.
+/// Without a leader's measurements, the limit is that of an ideal network and disk.
+pub(super) fn election_timeout(
+    inventory: &Inventory,
+    host: &Host,
+    report: &Report,
+    leader: Option<&TimeoutsResponse>,
+) -> Result<(), Error> {
+    let ideal = Advice::new(Latencies {
+        round_trip_ms_usual: 0.0,
+        round_trip_ms_tail: 0.0,
+        sync_ms_tail: 0.0,
+        retransmission_ms: RETRANSMISSION_MS_SHORT,
+    });
+    let shortest_ms = match leader {
+        Some(leader) => leader.shortest_election_ms.min(leader.election_ms),
+        None => ideal.map_or(0, |advice| advice.election_ms),
+    };
+    let [old, new] = [
+        unit_settings(&report.text(DROP_IN_PATH)),
+        inventory.settings_of(host),
+    ]
+    .map(|settings| {
+        let default = flags::find(ELECTION).map(|flag| flag.default);
+        match Value::parse(
+            Kind::Uint,
+            settings.get(ELECTION).map(String::as_str).or(default)?,
+        ) {
+            Ok(Value::Uint(ms)) => Some(ms),
+            _ => None,
+        }
+    });
+    match new.zip(old) {
+        Some((new, old)) if new < shortest_ms.min(old) => {
+            Err(Error::ShortTimeout(host.name.clone(), shortest_ms))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns a warning if a new cluster may lack the timeouts of the old cluster. `found` is from any member that responds.
+pub(super) fn lost_timeouts(found: Option<&TimeoutsResponse>) -> Option<String> {
+    let remedy = match found.and_then(|found| found.policy) {
+        None => "If you had set any, set them again".into(),
+        Some(policy) if policy.kind() == Policy::Auto => {
+            "Afterwards, run `kontiki timeouts auto`".into()
+        }
+        Some(policy) if policy.kind() == Policy::Fixed => format!(
+            "Afterwards, run `kontiki timeouts set --heartbeat-interval {} --election-timeout {}`",
+            policy.heartbeat_ms, policy.election_ms
+        ),
+        Some(_) => return None,
+    };
+    Some(format!(
+        "the new cluster lacks the timeouts of `kontiki timeouts` and `kontiki tune`. {remedy}"
+    ))
 }
 
 /// Rejects limits under which a new cluster would begin full. `data` is the output of `kontiki verify`.
@@ -148,10 +210,16 @@ pub(super) fn same_cluster<'a>(
 /// Returns the calls of `host.sh` that check the files which settings name, unless the member has started with them.
 pub(super) fn file_calls(inventory: &Inventory, host: &Host, report: &Report) -> String {
     let old = unit_settings(&report.text(DROP_IN_PATH));
+    let jwt = inventory.config(host).auth.jwt;
+    let keys = jwt
+        .iter()
+        .flat_map(|jwt| [&jwt.private_key, &jwt.public_key]);
+    let keys = Vec::from_iter(keys.filter_map(|key| key.as_ref()?.to_str()));
     let mut calls = String::new();
     for (name, value) in inventory.settings_of(host) {
         let (access, paths) = match name.as_str() {
             _ if old.get(&name) == Some(&value) && !report.has("changed") => continue,
+            "auth-token" => ("read", keys.clone()),
             "audit-log" => ("write", vec![value.as_str()]),
             "log-outputs" => ("write", value.split(',').map(str::trim).collect()),
             "migrate-cert-file" | "migrate-key-file" => {

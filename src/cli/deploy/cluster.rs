@@ -84,6 +84,17 @@ impl<'a> Cluster<'a> {
         self.call(host, &TimeoutsRequest {})
     }
 
+    /// Returns the users, or `None` if authentication is enabled.
+    pub(super) fn users_before_authentication(
+        &self,
+        host: &Host,
+    ) -> Result<Option<Vec<String>>, ClientError> {
+        if self.call(host, &pb::AuthStatusRequest {})?.enabled {
+            return Ok(None);
+        }
+        Ok(Some(self.call(host, &pb::AuthUserListRequest {})?.users))
+    }
+
     /// Grants and revokes a lease. That passes the quota and the log as a put does, but changes no key and no revision.
     pub(super) fn write(&self, host: &Host) -> Result<Writes, ClientError> {
         // Leases are in the root shard, but the status has the alarms of all shards.

@@ -109,6 +109,16 @@ pub(crate) enum Error {
     )]
     Prefixes(String, String),
     #[error(
+        "settings of {0}: election-timeout is too short for the network and the disks; set at least {1}. To insist, first put it in force with `kontiki timeouts set --force`"
+    )]
+    ShortTimeout(String, u64),
+    #[error(
+        "root-password-file enables authentication, which would lock out the issued certificates without a user: {0}. Run `kontiki ctl user add NAME --no-password` and grant roles, or delete unused certificates from {1}"
+    )]
+    LockedOut(String, PathBuf),
+    #[error("cannot read the users at {0}: {1}\nRun the command again")]
+    Users(String, ClientError),
+    #[error(
         "the backup has the shard-prefixes {1:?}, unlike the settings of {0}. If you named a file shard-N.db, name its parent directory, which has all shards. Otherwise set the backup's shard-prefixes"
     )]
     BackupPrefixes(String, String),

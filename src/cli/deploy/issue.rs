@@ -6,6 +6,7 @@ use std::process::Command;
 
 use aws_lc_rs::rand::{SystemRandom, generate};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
+use kontiki_node::datadir::directory::{exists, files_in};
 
 use super::authority::store;
 use super::certificates::Certificates;
@@ -27,6 +28,25 @@ pub(super) fn user_name(text: &str) -> Result<String, String> {
         ));
     }
     Ok(text.into())
+}
+
+/// Fails if an issued certificate names none of these users. `root-password-file` creates the user root.
+pub(super) fn check_users(certificates: &Certificates, users: &[String]) -> Result<(), Error> {
+    let directory = certificates.directory.join("clients");
+    if !exists(&directory)? {
+        return Ok(());
+    }
+    let files = files_in(&directory)?;
+    let issued = files
+        .iter()
+        .filter_map(|path| path.file_name()?.to_str()?.strip_suffix(".pem"));
+    let missing = Vec::from_iter(
+        issued.filter(|name| *name != "root" && !users.iter().any(|user| user == name)),
+    );
+    match missing.is_empty() {
+        true => Ok(()),
+        false => Err(Error::LockedOut(missing.join(", "), directory)),
+    }
 }
 
 pub(super) fn run(

@@ -23,6 +23,7 @@ mod rotation;
 mod cluster;
 mod gateways;
 mod recovery;
+mod review;
 mod rounds;
 mod ssh;
 mod steps;

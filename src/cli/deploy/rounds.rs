@@ -1,15 +1,14 @@
 //! The rounds of a run. Each surveys the hosts, makes a plan and prints it. With `--apply`, it also performs the steps.
 
 use super::certificates::Certificates;
-use super::cluster::has_own_data;
 use super::error::Error;
-use super::inventory::{Host, Inventory};
+use super::inventory::Host;
 use super::plan::{Facts, Plan, Step, check_listed};
 use super::recovery::Backup;
 use super::rotation::Stage;
 use super::steps::Deployment;
 use super::survey::{self, Health, State};
-use super::{Arguments, checks, founding, gateways};
+use super::{Arguments, checks, founding, gateways, review};
 use crate::terminal::output::say;
 use crate::terminal::progress;
 
@@ -31,8 +30,7 @@ pub(super) fn converge<'a>(
             if arguments.apply {
                 gateways::follow_restore(deployment, &states);
             }
-            review(deployment.inventory, &states)?;
-            check_migration(deployment, &states)?;
+            review::change(deployment, &states)?;
         }
         let plan = Plan::new(
             &facts_of(&states),
@@ -100,9 +98,7 @@ pub(super) fn replace_cluster(
     let abandoned = abandon_other_clusters(&mut states, arguments);
     survey::print_table(&states);
     check_reachable(&states)?;
-    for state in states.iter().filter(|state| !state.host.retired) {
-        checks::limits(deployment.inventory, state.host, &state.report, 0)?;
-    }
+    review::replacement(deployment.inventory, &states)?;
     let hosts = facts_of(&states);
     let members = deployment.cluster.members();
     check_listed(&hosts, members.as_deref().unwrap_or_default())?;
@@ -124,6 +120,10 @@ pub(super) fn replace_cluster(
     }
     if plan.steps.is_empty() {
         return Ok(false);
+    }
+    let timeouts = states.iter().find_map(|state| state.timeouts.as_ref());
+    if let Some(warning) = checks::lost_timeouts(timeouts) {
+        say!("Warning: {warning}.");
     }
     if deployment
         .inventory
@@ -253,48 +253,6 @@ fn facts_of<'a>(states: &[State<'a>]) -> Vec<(&'a Host, Facts)> {
         .iter()
         .map(|state| (state.host, state.facts))
         .collect()
-}
-
-/// Prints the old and new values of each member, and checks the new ones.
-fn review(inventory: &Inventory, states: &[State]) -> Result<(), Error> {
-    let serving = states.iter().filter(|state| state.facts.serves);
-    let statuses = states.iter().filter_map(|state| state.status.as_ref());
-    let data_bytes = statuses.map(|status| status.db_size.unsigned_abs()).max();
-    for state in states.iter().filter(|state| !state.host.retired) {
-        if state.facts.is_installed {
-            for line in &state.differences {
-                say!("{}: {line}", state.host.name);
-            }
-        }
-        // A new host may take the limits of a member, also if the cluster is full.
-        let deployed = serving
-            .clone()
-            .next()
-            .filter(|_| !state.facts.has_data)
-            .unwrap_or(state);
-        checks::limits(
-            inventory,
-            state.host,
-            &deployed.report,
-            data_bytes.unwrap_or(0),
-        )?;
-        for serving in serving.clone() {
-            checks::prefixes(inventory, state.host, &serving.report)?;
-        }
-    }
-    Ok(())
-}
-
-/// Rejects `migrate-from` for a cluster that no migration can fill.
-fn check_migration(deployment: &Deployment, states: &[State]) -> Result<(), Error> {
-    if deployment.inventory.migrating().is_some()
-        && let Some(state) = states.iter().find(|state| state.facts.serves)
-        && let Ok(migration) = deployment.cluster.migration(state.host)
-        && has_own_data(&migration)
-    {
-        return Err(Error::MigrateFrom);
-    }
-    Ok(())
 }
 
 pub(super) fn check_one_cluster(states: &[State], rejoin: &[String]) -> Result<(), Error> {

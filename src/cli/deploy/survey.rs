@@ -25,7 +25,7 @@ pub(super) struct State<'a> {
     pub(super) report: Report,
     pub(super) differences: Vec<String>,
     pub(super) status: Option<StatusResponse>,
-    timeouts: Option<TimeoutsResponse>,
+    pub(super) timeouts: Option<TimeoutsResponse>,
     pub(super) health: Health,
 }
 

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use clap::Parser as _;
 use kontiki_etcd::api::pb::etcdserverpb::Member;
+use kontiki_etcd::api::pb::kontiki::TimeoutsResponse;
 use kontiki_node::client::ClientError;
 
 use super::plan::{Facts, Plan, Staged};
@@ -513,6 +514,33 @@ fn limits_leave_room() {
         let inventory = single(&format!("settings: {{{new}}}"));
         let outcome = checks::limits(&inventory, &inventory.hosts[0], &report, data_bytes);
         assert_eq!(outcome.is_ok(), is_valid, "{old} -> {new}");
+    }
+}
+
+/// Goal: an election timeout cannot fall below the leader's limit, unless it is deployed or in force already.
+#[test]
+fn short_election_timeout_is_rejected() {
+    let pki = tempfile::tempdir().unwrap();
+    let settings = |ms| format!("settings: {{heartbeat-interval: 1, election-timeout: {ms}}}");
+    for (old, new, in_force, is_valid) in [
+        (None, 10, None, false),
+        (None, 50, None, true),
+        (None, 249, Some(1000), false),
+        (Some(500), 250, Some(500), true),
+        (Some(500), 10, Some(10), true),
+        (Some(10), 10, Some(1000), true),
+        (Some(10), 20, None, true),
+    ] {
+        let report = deployed(pki.path(), &old.map(settings).unwrap_or_default());
+        let inventory = single(&settings(new));
+        let leader = in_force.map(|election_ms| TimeoutsResponse {
+            election_ms,
+            shortest_election_ms: 250,
+            ..Default::default()
+        });
+        let outcome =
+            checks::election_timeout(&inventory, &inventory.hosts[0], &report, leader.as_ref());
+        assert_eq!(outcome.is_ok(), is_valid, "{old:?} -> {new}");
     }
 }
 

@@ -100,6 +100,31 @@ func TestChecksAgainstTheCluster(t *testing.T) {
 	}
 }
 
+// TestHarmfulChanges: a change that would harm clients is rejected or announced before any member stops.
+func TestHarmfulChanges(t *testing.T) {
+	s := newSite(t, bootHosts(t, 1))
+	printed := s.once()
+	write(s.directory+"/password", "secret")
+	for _, user := range []string{"ann", "bob", "root"} {
+		member.Must(s.try("--issue", user))
+	}
+	member.Must(s.shell(printed, `kontiki ctl user add ann --no-password; kontiki backup saved
+		kontiki timeouts set --force --heartbeat-interval 300 --election-timeout 3000`))
+	for _, c := range []struct{ name, more, flag, want string }{
+		{"timeout", "settings: {heartbeat-interval: 1, election-timeout: 10}", "", "election-timeout is too short"},
+		{"password", "root-password-file: password", "", "without a user: bob."},
+		{"restore", "", "--restore=" + s.directory + "/saved", "timeouts set --heartbeat-interval 300 --election-timeout 3000"},
+		{"key", "settings: {auth-token: 'jwt,priv-key=/absent,sign-method=RS256'}", "--apply", "the user kontiki cannot read /absent"},
+	} {
+		s.more = c.more
+		out, _ := s.try(strings.Fields(c.flag)...)
+		t.Run(c.name, func(t *testing.T) { contains(t, out, c.want) })
+	}
+	member.Must(0, os.Remove(s.pki("clients/bob.pem")))
+	s.more = "root-password-file: password"
+	member.Must(s.try())
+}
+
 // TestMigrationIsDeployed: a cluster is deployed before its migration and updated during it. The setting causes no outage later.
 // A gateway keeps its cluster id through the migration.
 func TestMigrationIsDeployed(t *testing.T) {

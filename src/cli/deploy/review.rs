@@ -1,0 +1,98 @@
+//! The review of the inventory against a survey, before a plan is made. Changes nothing.
+
+use super::cluster::has_own_data;
+use super::error::Error;
+use super::files::DROP_IN_PATH;
+use super::inventory::Inventory;
+use super::report::unit_settings;
+use super::steps::Deployment;
+use super::survey::{Health, State};
+use super::{checks, issue};
+use crate::terminal::output::say;
+
+/// Reviews a run that keeps the cluster's data.
+pub(super) fn change(deployment: &Deployment, states: &[State]) -> Result<(), Error> {
+    check_settings(deployment.inventory, states)?;
+    check_migration(deployment, states)?;
+    check_users(deployment, states)
+}
+
+/// Reviews a restore or recovery. The size of its data is not known yet.
+pub(super) fn replacement(inventory: &Inventory, states: &[State]) -> Result<(), Error> {
+    for state in states.iter().filter(|state| !state.host.retired) {
+        checks::limits(inventory, state.host, &state.report, 0)?;
+        checks::election_timeout(inventory, state.host, &state.report, None)?;
+    }
+    Ok(())
+}
+
+/// Prints the old and new values of each member, and checks the new ones.
+fn check_settings(inventory: &Inventory, states: &[State]) -> Result<(), Error> {
+    let serving = states.iter().filter(|state| state.facts.serves);
+    let leader = states.iter().find(|state| state.facts.leads);
+    let measured = leader.and_then(|leader| leader.timeouts.as_ref());
+    let statuses = states.iter().filter_map(|state| state.status.as_ref());
+    let data_bytes = statuses.map(|status| status.db_size.unsigned_abs()).max();
+    for state in states.iter().filter(|state| !state.host.retired) {
+        if state.facts.is_installed {
+            for line in &state.differences {
+                say!("{}: {line}", state.host.name);
+            }
+        }
+        // A new host may take the limits of a member, also if the cluster is full.
+        let deployed = serving
+            .clone()
+            .next()
+            .filter(|_| !state.facts.has_data)
+            .unwrap_or(state);
+        checks::limits(
+            inventory,
+            state.host,
+            &deployed.report,
+            data_bytes.unwrap_or(0),
+        )?;
+        checks::election_timeout(inventory, state.host, &deployed.report, measured)?;
+        for serving in serving.clone() {
+            checks::prefixes(inventory, state.host, &serving.report)?;
+        }
+    }
+    Ok(())
+}
+
+/// Rejects `migrate-from` for a cluster that no migration can fill.
+fn check_migration(deployment: &Deployment, states: &[State]) -> Result<(), Error> {
+    if deployment.inventory.migrating().is_some()
+        && let Some(state) = states.iter().find(|state| state.facts.serves)
+        && let Ok(migration) = deployment.cluster.migration(state.host)
+        && has_own_data(&migration)
+    {
+        return Err(Error::MigrateFrom);
+    }
+    Ok(())
+}
+
+/// Rejects a new `root-password-file` that would lock out issued certificates. A migration brings its own users.
+fn check_users(deployment: &Deployment, states: &[State]) -> Result<(), Error> {
+    let inventory = deployment.inventory;
+    let gets_password = |state: &State| {
+        !state.host.retired
+            && inventory
+                .config(state.host)
+                .auth
+                .root_password_file
+                .is_some()
+            && !unit_settings(&state.report.text(DROP_IN_PATH)).contains_key("root-password-file")
+    };
+    if states.iter().any(gets_password)
+        && let Some(State { host, .. }) = states
+            .iter()
+            .find(|state| state.facts.serves && state.health != Health::Copy)
+        && let Some(users) = deployment
+            .cluster
+            .users_before_authentication(host)
+            .map_err(|error| Error::Users(host.name.clone(), error))?
+    {
+        issue::check_users(&deployment.certificates, &users)?;
+    }
+    Ok(())
+}
