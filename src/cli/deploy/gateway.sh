@@ -25,6 +25,7 @@ check_gateway() {
 }
 
 remove_gateway() {
+    drop_previous
     if [ -e "$units/kontiki-gateway.service" ]; then systemctl disable --now kontiki-gateway; fi
     if command -v dpkg >/dev/null; then dpkg --purge kontiki; fi
     for file in $package_files $all_files $etc/package $etc/changed; do rm -f "$file" "$file.new"; done

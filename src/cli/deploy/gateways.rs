@@ -110,6 +110,19 @@ pub(super) fn follow_restore(deployment: &Deployment, states: &[State]) {
     }
 }
 
+/// Gives new certificates to the gateways that have a lost CA. The run may fail before [`converge`], such as for a lost
+/// majority, and the run that repairs the cluster would take them for foreign. A failure here is left to [`converge`].
+pub(super) fn replace_ca(deployment: &Deployment) {
+    for client in survey(deployment).0 {
+        let found = client.report.digests().remove(CA_PATH);
+        if found.is_some_and(|digest| !deployment.certificates.is_own(digest))
+            && let Err(error) = client.certify()
+        {
+            say!("Warning: {error}");
+        }
+    }
+}
+
 /// Fails unless a call through each gateway succeeds, and no gateway is set to another cluster.
 pub(super) fn print_status(deployment: &Deployment) -> Result<(), Error> {
     let (clients, mut failed) = survey(deployment);
@@ -121,7 +134,9 @@ pub(super) fn print_status(deployment: &Deployment) -> Result<(), Error> {
         {
             Err(Error::GatewayCluster(name.clone(), set, serving))
         } else if client.report.has("active") {
-            client.check()
+            client
+                .check()
+                .map(|url| say!("{name}: the gateway serves at {url}"))
         } else {
             Err(Error::Gateway(name.clone()))
         };
@@ -255,7 +270,10 @@ impl<'a> Client<'a> {
             ),
         ];
         let differences = differences::between(report, &deployment.package_digest, &files);
-        let is_current = differences.is_empty() && report.has("active") && !report.has("changed");
+        let is_current = differences.is_empty()
+            && report.has("active")
+            && !report.has("changed")
+            && !report.has("previous");
         if !is_current && report.has("active") {
             differences.iter().for_each(|line| say!("{name}: {line}"));
             say!("{name}: update and restart the gateway, which closes its connections");
@@ -263,12 +281,53 @@ impl<'a> Client<'a> {
             say!("{name}: install and start the gateway");
         }
         if applies {
-            if !is_current {
-                self.install(&arguments, &files)?;
-            }
-            self.check()?;
+            let url = match is_current {
+                true => self.check()?,
+                false => self.replace(cluster, || self.install(&arguments, &files))?,
+            };
+            say!("{name}: the gateway serves at {url}");
         }
         Ok(!is_current)
+    }
+
+    /// Starts the gateway with new files, and returns its URL. If it does not serve, puts its previous files back.
+    fn replace(
+        &self,
+        cluster: Option<u64>,
+        install: impl FnOnce() -> Result<(), Error>,
+    ) -> Result<String, Error> {
+        let start = || self.run("start_gateway").and_then(|()| self.check());
+        let is_updating = self.report.has("previous");
+        // A rollback must not lead clients to an earlier cluster.
+        let is_earlier = self.cluster().is_some_and(|set| Some(set) != cluster);
+        if is_earlier || !(is_updating || self.report.has("active")) {
+            self.run("drop_previous")?;
+            return install().and_then(|()| start());
+        }
+        self.run("keep_previous")?;
+        install().map_err(|cause| self.roll_back(cause, is_updating))?;
+        let url = start().map_err(|cause| self.roll_back(cause, true))?;
+        self.run("drop_previous").map(|()| url)
+    }
+
+    fn roll_back(&self, cause: Error, restarts: bool) -> Error {
+        let start = if restarts { "start_gateway" } else { "" };
+        match self.run(&format!("restore_previous\n{start}\ndrop_previous")) {
+            Ok(()) => Error::RolledBack(self.host.name.clone(), cause.into()),
+            Err(error) => Error::Rollback(cause.into(), error.into()),
+        }
+    }
+
+    /// `ca.crt` goes last, because it tells a repeated run that the host is done.
+    fn certify(&self) -> Result<(), Error> {
+        let certificates = &self.deployment.certificates;
+        let (own, ca) = (
+            quote(&certificates.gateway(self.host)?),
+            quote(&certificates.clients.pem),
+        );
+        self.run(&format!(
+            "drop_previous\nput {CERTIFICATE_PATH} {own}\nput {CA_PATH} {ca}"
+        ))
     }
 
     fn install(&self, arguments: &[String], files: &[(&str, String)]) -> Result<(), Error> {
@@ -290,18 +349,15 @@ impl<'a> Client<'a> {
                 .iter()
                 .map(|(path, text)| format!("put {path} {}", quote(text))),
         );
-        self.run(&(calls.join("\n") + "\nstart_gateway"))
+        self.run(&calls.join("\n"))
     }
 
-    fn check(&self) -> Result<(), Error> {
+    /// Makes a call through the gateway, and returns its URL.
+    fn check(&self) -> Result<String, Error> {
         let address = listen_address(self.deployment.inventory, self.host)
             .expect("the inventory was checked");
         self.run(&format!("check_gateway {}", quote(&address)))?;
-        say!(
-            "{}: the gateway serves at https://{address}",
-            self.host.name
-        );
-        Ok(())
+        Ok(format!("https://{address}"))
     }
 
     fn run(&self, calls: &str) -> Result<(), Error> {

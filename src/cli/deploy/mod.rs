@@ -206,6 +206,9 @@ fn deploy(
     if arguments.replace_ca && replace_ca(deployment, arguments)? && !arguments.apply {
         return Ok(());
     }
+    if arguments.replace_ca && arguments.apply {
+        gateways::replace_ca(deployment);
+    }
     // Also completes the current stage of a rotation.
     let states = converge(deployment, arguments)?;
     if arguments.rotate_ca {

@@ -49,6 +49,24 @@ func TestClientHost(t *testing.T) {
 	}
 }
 
+// TestGatewayAfterFailedRuns: a gateway that cannot start is rolled back. It gets new CAs even if the members need a repair.
+func TestGatewayAfterFailedRuns(t *testing.T) {
+	hosts := bootHosts(t, 2)
+	s := newSite(t, hosts[:1])
+	s.more = "clients:\n- name: app\n  address: " + hosts[1].address
+	s.apply()
+	bad := *s
+	bad.more += "\n  settings: {metrics-addr: '127.0.0.1:22'}"
+	bad.fails("app runs with its previous files")
+	contains(t, member.Must(s.try("--apply")), "the gateway serves", "Nothing to do for the client hosts")
+
+	member.Must(0, os.RemoveAll(s.pki("")))
+	hosts[0].run("systemctl stop kontiki; mv " + mountPoint + " " + unmountedDisk)
+	s.fails("mount the disks", "--replace-ca")
+	hosts[0].run("mv -T " + unmountedDisk + " " + mountPoint)
+	s.apply()
+}
+
 // TestOperationsBehindAGateway: a gateway with the last release's package follows a recovery, even an unfinished one. If it
 // has missed a restore, the status says so, and the next deployment updates it.
 func TestOperationsBehindAGateway(t *testing.T) {
