@@ -43,3 +43,6 @@ else
     echo "Warning: this package is too old to tell histories apart, so no snapshot is removed: upgrade it" >&2
 fi
 rm -rf incomplete
+backup_metrics >$metrics/backup.new
+chmod 644 $metrics/backup.new
+mv $metrics/backup.new $metrics/backup.prom

@@ -137,6 +137,12 @@ pub(crate) enum Error {
     #[error("{0} is not healthy; without --status, the command plans a repair")]
     Unhealthy(String),
     #[error(
+        "the scheduled backup on {0} {1}; see `journalctl -u kontiki-backup` and `systemctl status kontiki-backup.timer` there. Fix the cause, and run `systemctl start kontiki-backup`"
+    )]
+    Snapshot(String, &'static str),
+    #[error("{}", .0.join("\n"))]
+    Status(Vec<String>),
+    #[error(
         "{0} is neither a snapshot nor a directory of `kontiki backup`; after --keep, name a backup inside it. For a continuous backup, first run `kontiki restore ARCHIVE --save DIRECTORY`"
     )]
     NoBackup(PathBuf),

@@ -21,6 +21,7 @@ pub(super) const DROP_IN_PATH: &str = "/etc/systemd/system/kontiki.service.d/dep
 const PACKAGE_SIZE_BYTES_MAX: u64 = 1 << 30;
 const DEBIAN_MAGIC: &[u8] = b"!<arch>\ndebian-binary";
 const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
+const BACKUP_SCRIPT: &str = concat!(include_str!("schedule.sh"), include_str!("backup.sh"));
 /// Unit of the Debian package. The release archive has none.
 const UNIT: &str = include_str!("../../../tools/deploy/kontiki.service");
 
@@ -66,7 +67,7 @@ pub(super) fn of_host(
     }
     if let Some(backup) = &inventory.backup {
         files.extend([
-            ("/etc/kontiki/backup.sh", include_str!("backup.sh").into()),
+            ("/etc/kontiki/backup.sh", BACKUP_SCRIPT.into()),
             (
                 "/etc/systemd/system/kontiki-backup.service",
                 backup_service(backup, host),

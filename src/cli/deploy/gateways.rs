@@ -83,7 +83,10 @@ pub(super) fn converge(deployment: &Deployment, arguments: &Arguments) -> Result
     } else if !has_steps && !clients.is_empty() && failed.is_empty() {
         say!("Nothing to do for the client hosts.");
     }
-    conclude(&failed)
+    match failed.is_empty() {
+        true => Ok(()),
+        false => Err(Error::Gateways(failed.join(", "))),
+    }
 }
 
 /// Updates the gateways of an earlier cluster once a restored member serves. Until then they reject all clients, and
@@ -123,36 +126,46 @@ pub(super) fn replace_ca(deployment: &Deployment) {
     }
 }
 
-/// Fails unless a call through each gateway succeeds, and no gateway is set to another cluster.
-pub(super) fn print_status(deployment: &Deployment) -> Result<(), Error> {
-    let (clients, mut failed) = survey(deployment);
-    let cluster = clients.first().and_then(|_| deployment.cluster.id().ok());
-    for client in clients.iter().filter(|client| !client.host.retired) {
-        let name = &client.host.name;
-        let outcome = if let Some((set, serving)) = client.cluster().zip(cluster)
-            && set != serving
-        {
-            Err(Error::GatewayCluster(name.clone(), set, serving))
-        } else if client.report.has("active") {
-            client
-                .check()
-                .map(|url| say!("{name}: the gateway serves at {url}"))
-        } else {
-            Err(Error::Gateway(name.clone()))
-        };
-        if let Err(error) = outcome {
-            say!("{error}");
-            failed.push(name);
-        }
-    }
-    conclude(&failed)
+/// A client host in `--status`.
+#[derive(serde::Serialize)]
+pub(super) struct Status<'a> {
+    pub(super) name: &'a str,
+    /// `None` unless the gateway serves.
+    pub(super) url: Option<String>,
+    pub(super) fault: Option<String>,
 }
 
-fn conclude(failed: &[&str]) -> Result<(), Error> {
-    match failed {
-        [] => Ok(()),
-        names => Err(Error::Gateways(names.join(", "))),
-    }
+/// Makes a call through each gateway that is not retired, and checks that it is set to this cluster.
+pub(super) fn statuses<'a>(deployment: &'a Deployment) -> Vec<Status<'a>> {
+    let hosts = Vec::from_iter(
+        deployment
+            .inventory
+            .clients
+            .iter()
+            .filter(|host| !host.retired),
+    );
+    let cluster = hosts.first().and_then(|_| deployment.cluster.id().ok());
+    let status = |host: &'a Host| {
+        let name = &host.name;
+        let outcome = Client::survey(deployment, host).and_then(|client| {
+            match client.cluster().zip(cluster) {
+                Some((set, serving)) if set != serving => {
+                    Err(Error::GatewayCluster(name.clone(), set, serving))
+                }
+                _ if client.report.has("active") => client.check(),
+                _ => Err(Error::Gateway(name.clone())),
+            }
+        });
+        Status {
+            name,
+            fault: outcome.as_ref().err().map(Error::to_string),
+            url: outcome.ok(),
+        }
+    };
+    let chunks = hosts.chunks(SURVEYS_MAX);
+    chunks
+        .flat_map(|hosts| in_parallel(hosts.iter().copied(), status))
+        .collect()
 }
 
 /// Returns the hosts that may be changed, and the names of those that have failed.

@@ -12,8 +12,7 @@ umask 022
 etc=/etc/kontiki
 units=/etc/systemd/system
 state=/var/lib/kontiki
-backups=/var/lib/kontiki-backups
-schedule_files="$etc/backup.sh $units/kontiki-backup.service $units/kontiki-backup.timer"
+schedule_files="$etc/backup.sh $units/kontiki-backup.service $timer"
 follower_files="$etc/s3-credentials $units/kontiki-follower.service"
 member_files="$etc/peer-ca.crt $etc/server.pem $etc/peer.pem $units/kontiki.service.d/deploy.conf $etc/guard.sh $etc/root-credentials"
 all_files="$etc/ca.crt $member_files $etc/backup.pem $schedule_files $follower_files"
@@ -50,6 +49,11 @@ survey() {
     if [ -d $state/data ] && [ -n "$(ls $state/data)" ]; then echo data; fi
     if systemctl --quiet is-active kontiki; then echo running; fi
     if [ -e $units/kontiki-follower.service ]; then echo "follower $(follower_text)"; fi
+    echo "now $(date +%s)"
+    if [ -e $timer ]; then
+        backup_metrics
+        if systemctl --quiet is-failed kontiki-backup; then echo backup-failed; fi
+    fi
     if [ -e $previous ]; then echo previous; fi
     /usr/bin/kontiki --version 2>/dev/null | sed -n 's/^kontiki /version /p; s/^Git SHA: /source-commit /p'
     if [ -e $staged/$label ]; then echo "staged $(cat $staged/$label)"; fi
@@ -179,6 +183,8 @@ put() {
     touch $etc/changed
     install -D --mode $mode --group kontiki /dev/null "$1.new"
     printf %s "$2" >"$1.new"
+    # backup_metrics needs the time of the last change.
+    if [ -f "$1" ] && [ "$(cat "$1")" = "$(cat "$1.new")" ]; then touch --reference "$1" "$1.new"; fi
     commit "$1"
 }
 
@@ -188,8 +194,8 @@ commit() {
 }
 
 remove_backup_schedule() {
-    if [ -e $units/kontiki-backup.timer ]; then systemctl disable --now kontiki-backup.timer; fi
-    rm -f $schedule_files
+    if [ -e $timer ]; then systemctl disable --now kontiki-backup.timer; fi
+    rm -rf $schedule_files $metrics
 }
 
 remove_follower() {
@@ -238,7 +244,10 @@ start() {
     systemctl --quiet enable kontiki
     systemctl reset-failed kontiki 2>/dev/null || true
     systemctl restart kontiki || fail "$(journalctl --unit kontiki --lines 10 --output cat)"
-    if [ -e $units/kontiki-backup.timer ]; then
+    if [ -e $timer ]; then
+        # The alert must also fire if no backup ever succeeds. A full disk must not stop a repair.
+        install --directory --owner kontiki $metrics &&
+            backup_metrics | as_member sh -c "umask 022; cat >$metrics/backup.prom" || true
         systemctl --quiet enable kontiki-backup.timer
         systemctl restart kontiki-backup.timer
     fi

@@ -26,6 +26,7 @@ mod recovery;
 mod review;
 mod rounds;
 mod ssh;
+mod status;
 mod steps;
 mod survey;
 mod survivors;
@@ -44,10 +45,8 @@ use inventory::Inventory;
 use kontiki_node::tls::ClientFiles;
 use rounds::{converge, replace_ca, replace_cluster, rotate};
 use steps::Deployment;
-use survey::{Health, State};
 
-use crate::backup::follow::READY_STATUS;
-use crate::terminal::output::say;
+use crate::terminal::output::{WriteOut, say};
 
 #[derive(clap::Parser)]
 pub(crate) struct Arguments {
@@ -56,9 +55,12 @@ pub(crate) struct Arguments {
     /// Apply the plan.
     #[arg(long)]
     apply: bool,
-    /// Only print the state of each host; exit with 1 if a member, a gateway or the continuous backup is not healthy.
+    /// Only print the state of each host; exit with 1 if a member, a gateway or a backup is not healthy.
     #[arg(long, group = "task", conflicts_with_all = ["apply", "delete_data"])]
     status: bool,
+    /// Format of --status.
+    #[arg(short, long, value_name = "FORMAT", default_value = "simple", requires = "status", conflicts_with_all = ["apply", "delete_data", "rejoin", "restore", "recover", "rotate_ca", "replace_ca", "issue", "remove"])]
+    write_out: WriteOut,
     /// If this member does not serve, move its data aside and add it again. Separate several names with commas.
     #[arg(long, value_name = "NAME", value_delimiter = ',', conflicts_with_all = ["status", "restore", "rotate_ca", "replace_ca", "issue", "remove"])]
     rejoin: Vec<String>,
@@ -152,11 +154,11 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
             .map(|source| recovery::Backup::open(source, &inventory))
             .transpose()?,
     };
-    if deployment.certificates.stage.is_some() && !arguments.rotate_ca {
-        say!("Warning: a rotation of the CAs is unfinished; --rotate-ca continues it.");
-    }
     if arguments.status {
-        return print_status(&deployment).and(gateways::print_status(&deployment));
+        return status::run(&deployment, arguments.write_out);
+    }
+    if deployment.certificates.stage.is_some() && !arguments.rotate_ca {
+        say!("Warning: {}.", status::UNFINISHED_ROTATION);
     }
     if arguments.remove {
         converge(&deployment, &arguments)?;
@@ -214,7 +216,9 @@ fn deploy(
     if arguments.rotate_ca {
         rotate(deployment, arguments)?;
     }
-    survey::warn_of_timeouts(deployment.inventory, &states);
+    if let Some(warning) = status::overridden_timeouts(deployment.inventory, &states) {
+        say!("Warning: {warning}.");
+    }
     if !arguments.apply {
         return gateways::converge(deployment, arguments);
     }
@@ -252,29 +256,6 @@ fn deploy(
     say!("The cluster {outcome}. For etcdctl, kontiki ctl, kontiki tune and kontiki-load:");
     print_variables(inventory, &deployment.certificates.operator()?);
     gateways::converge(deployment, arguments)
-}
-
-fn print_status(deployment: &Deployment) -> Result<(), Error> {
-    let states = deployment.survey()?;
-    survey::print_table(&states);
-    survey::warn_of_timeouts(deployment.inventory, &states);
-    rounds::check_one_cluster(&states, &[])?;
-    let mut members = states.iter().filter(|state| !state.host.retired);
-    match members.find(|state| !matches!(state.health, Health::Healthy | Health::Copy)) {
-        Some(state) => Err(Error::Unhealthy(state.host.name.clone())),
-        None => print_follower(deployment.inventory, &states),
-    }
-}
-
-fn print_follower(inventory: &Inventory, states: &[State]) -> Result<(), Error> {
-    let runs_it = |state: &&State| inventory.follower_on(state.host).is_some();
-    if let Some(State { host, report, .. }) = states.iter().find(runs_it) {
-        if report.value("follower") != Some(READY_STATUS) {
-            return Err(Error::NoFollower(host.name.clone()));
-        }
-        say!("The continuous backup runs on {}.", host.name);
-    }
-    Ok(())
 }
 
 fn print_variables(inventory: &Inventory, client: &ClientFiles) {

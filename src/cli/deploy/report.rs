@@ -29,12 +29,18 @@ impl Report {
     }
 
     /// Returns the version of the installed program, with its commit if it names one.
-    pub(super) fn version(&self) -> String {
-        let version = self.value("version").unwrap_or("-");
-        match self.value("source-commit") {
+    pub(super) fn version(&self) -> Option<String> {
+        let version = self.value("version")?;
+        Some(match self.value("source-commit") {
             Some(commit) => format!("{version}+{commit}"),
             None => version.into(),
-        }
+        })
+    }
+
+    /// Returns the age of a Unix time, by the host's own clock.
+    pub(super) fn seconds_since(&self, fact: &str) -> Option<i64> {
+        let time = |fact| self.value(fact)?.parse::<i64>().ok();
+        time("now")?.checked_sub(time(fact)?)
     }
 
     /// Returns the digest of each file, by its path.

@@ -7,8 +7,8 @@ use super::plan::{Facts, Plan, Step, check_listed};
 use super::recovery::Backup;
 use super::rotation::Stage;
 use super::steps::Deployment;
-use super::survey::{self, Health, State};
-use super::{Arguments, checks, founding, gateways, review};
+use super::survey::{Health, State};
+use super::{Arguments, checks, founding, gateways, review, status};
 use crate::terminal::output::say;
 use crate::terminal::progress;
 
@@ -23,7 +23,7 @@ pub(super) fn converge<'a>(
 ) -> Result<Vec<State<'a>>, Error> {
     for _ in 0..ROUNDS_MAX {
         let states = deployment.survey()?;
-        survey::print_table(&states);
+        status::print_table(&states);
         let is_founded = note_founding(deployment, &states, arguments)?;
         if !arguments.remove {
             check_one_cluster(&states, &arguments.rejoin)?;
@@ -96,7 +96,7 @@ pub(super) fn replace_cluster(
     let mut states = deployment.survey()?;
     note_founding(deployment, &states, arguments)?;
     let abandoned = abandon_other_clusters(&mut states, arguments);
-    survey::print_table(&states);
+    status::print_table(&states);
     check_reachable(&states)?;
     review::replacement(deployment.inventory, &states)?;
     let hosts = facts_of(&states);

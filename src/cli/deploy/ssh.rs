@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use super::error::Error;
 use super::inventory::Host;
 
-const FUNCTIONS: &str = include_str!("host.sh");
+const FUNCTIONS: &str = concat!(include_str!("schedule.sh"), include_str!("host.sh"));
 /// Longest script. A start may have to read a long log.
 const SCRIPT_SECONDS_MAX: u32 = 1_800;
 /// Exit code of ssh for its own errors.

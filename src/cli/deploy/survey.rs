@@ -1,21 +1,18 @@
-//! The survey of all hosts, and the status table that shows it.
+//! The survey of all hosts.
 
 use kontiki_etcd::api::pb::etcdserverpb::StatusResponse;
 use kontiki_etcd::api::pb::kontiki::TimeoutsResponse;
-use kontiki_etcd::api::pb::kontiki::timeout_policy::Kind;
 use kontiki_node::client::in_parallel;
 
 use super::cluster::Writes;
 use super::error::Error;
 use super::files::DROP_IN_PATH;
-use super::inventory::{Host, Inventory};
+use super::inventory::Host;
 use super::plan::{Facts, Staged};
-use super::report::{Report, expiry, unit_settings};
+use super::report::{Report, unit_settings};
 use super::ssh::quote;
 use super::steps::Deployment;
 use super::{checks, differences};
-use crate::ctl::Table;
-use crate::terminal::output::{print, say};
 use crate::terminal::progress;
 
 /// Result of the survey of one host.
@@ -148,104 +145,7 @@ impl<'a> Deployment<'a> {
     }
 }
 
-/// Prints a row for each host, and then the reason of each fault.
-pub(super) fn print_table(states: &[State]) {
-    let titles = "host, address, version, package, role, index, health, certificates until, election timeout";
-    print(
-        &Table::new(titles, states.iter().map(State::row))
-            .with_names_first()
-            .bare(),
-    );
-    for State { host, health, .. } in states {
-        match health {
-            Health::Unreachable(reason) if host.retired => {
-                say!(
-                    "{} is retired and cannot be reached, so its files stay: {reason}",
-                    host.name
-                );
-            }
-            Health::Unreachable(reason) | Health::ReadOnly(reason) | Health::Unhealthy(reason) => {
-                say!("{}: {reason}", host.name)
-            }
-            _ => {}
-        }
-    }
-}
-
-/// Warns if `kontiki timeouts` overrides a setting that the inventory has or removes.
-pub(super) fn warn_of_timeouts(inventory: &Inventory, states: &[State]) {
-    let policy = states
-        .iter()
-        .find_map(|state| state.timeouts.as_ref()?.policy)
-        .unwrap_or_default();
-    let in_force = match policy.kind() {
-        Kind::Fixed => format!(
-            "a heartbeat interval of {} ms and an election timeout of {} ms",
-            policy.heartbeat_ms, policy.election_ms
-        ),
-        Kind::Auto => "adaptive timeouts".into(),
-        _ => return,
-    };
-    let mut settings = states.iter().flat_map(|state| {
-        [
-            inventory.settings_of(state.host),
-            unit_settings(&state.report.text(DROP_IN_PATH)),
-        ]
-    });
-    let names = [
-        "adaptive-timeouts",
-        "election-timeout",
-        "heartbeat-interval",
-    ];
-    if settings.any(|settings| names.iter().any(|name| settings.contains_key(*name))) {
-        say!(
-            "Warning: {in_force} stay in force, and override the inventory until `kontiki timeouts reset`."
-        );
-    }
-}
-
-impl State<'_> {
-    fn row(&self) -> Vec<String> {
-        let role = match &self.status {
-            _ if self.host.retired => "retired",
-            None => "-",
-            Some(status) if status.is_learner => "learner",
-            Some(status) if leads(status) => "leader",
-            Some(_) => "follower",
-        };
-        let health = match self.health {
-            Health::Healthy => "healthy",
-            Health::Copy => "copy",
-            Health::ReadOnly(_) => "read-only",
-            Health::Unhealthy(_) => "unhealthy",
-            Health::Unreachable(_) => "unreachable",
-            Health::NoData => "no data",
-            Health::Stopped => "stopped",
-            Health::Absent => "not installed",
-        };
-        let paths = self.report.digests().into_keys();
-        let end = paths
-            .filter_map(|path| expiry(&self.report.text(path)))
-            .min();
-        vec![
-            self.host.name.clone(),
-            self.host.address.to_string(),
-            self.report.version(),
-            format!("{:.8}", self.report.value("package").unwrap_or("-")),
-            role.into(),
-            self.status
-                .as_ref()
-                .map_or("-".into(), |status| status.raft_index.to_string()),
-            health.into(),
-            end.map_or("-".into(), |end| end.strftime("%F").to_string()),
-            self.timeouts.as_ref().map_or("-".into(), |now| {
-                format!("{} ms ({})", now.election_ms, now.source)
-            }),
-        ]
-    }
-}
-
-fn leads(status: &StatusResponse) -> bool {
+pub(super) fn leads(status: &StatusResponse) -> bool {
     status
         .header
         .as_ref()

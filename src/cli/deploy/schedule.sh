@@ -1,0 +1,18 @@
+# Times of the scheduled backups. Precedes both host.sh and backup.sh.
+backups=/var/lib/kontiki-backups
+timer=/etc/systemd/system/kontiki-backup.timer
+metrics=/var/lib/kontiki-metrics
+
+# Prints the time of the newest snapshot, and when the next is due, as metrics for Prometheus.
+backup_metrics() {
+    # No snapshot was due before its schedule was deployed.
+    since=$(stat --format %Y $timer)
+    newest=$(stat --format %Y $backups/snapshot-*Z.db 2>/dev/null | sort --numeric-sort | tail --lines 1)
+    if [ -n "$newest" ]; then echo "kontiki_snapshot_saved_timestamp_seconds $newest"; fi
+    if [ "${newest:-0}" -gt "$since" ]; then since=$newest; fi
+    # Empty if the schedule has ended, or if systemd is older than 244.
+    due=$(systemd-analyze calendar --base-time "@$since" -- "$(sed -n 's/^OnCalendar=//p' $timer)" |
+        sed -n 's/^.*: [A-Za-z]* \([0-9-]* [0-9:]* UTC\) *$/\1/p' | tail --lines 1)
+    if [ -n "$due" ]; then echo "kontiki_snapshot_due_timestamp_seconds $(date --date "$due" +%s)"; fi
+}
+

@@ -1,0 +1,59 @@
+//go:build hosts
+
+package hosts
+
+import (
+	"encoding/json"
+	"fmt"
+	"os/exec"
+	"testing"
+
+	"kontiki/tests/member"
+)
+
+// TestStatusOfBackups: the status and the metrics reveal a backup that has failed, or that has never begun.
+func TestStatusOfBackups(t *testing.T) {
+	s := newSite(t, bootHosts(t, 1))
+	h := s.hosts[0]
+	const backups, metrics = " /var/lib/kontiki-backups", "runuser -u nobody cat /var/lib/kontiki-metrics/backup.prom"
+	fails := func(parts ...string) {
+		t.Helper()
+		_, err := s.try("--status")
+		contains(t, fmt.Sprint(err), parts...)
+	}
+	s.more = "backup: {schedule: '2020,2099-01-01 UTC', keep: 1}"
+	s.apply()
+	member.Must(s.try("--status"))
+
+	h.run("mkdir" + backups + "; mount -t tmpfs -o size=4k tmpfs" + backups + "; ! systemctl start kontiki-backup")
+	fails("backup on m0 has failed", "m0: no snapshot yet")
+	contains(t, h.run(metrics), "kontiki_snapshot_due_timestamp_seconds 4070908800")
+	h.run("umount" + backups + "; systemctl start kontiki-backup")
+	contains(t, member.Must(s.try("--status")), "m0: the newest snapshot is")
+
+	// The timer has missed its time in 2020. Neither an update nor the host's time zone hides that.
+	h.run("ln -sf /usr/share/zoneinfo/Asia/Tokyo /etc/localtime; touch --date 2019-06-01 /etc/systemd/system/*.timer" + backups + "/*")
+	s.more += "\nsettings: {max-txn-ops: 200}"
+	s.apply()
+	fails("backup on m0 is overdue")
+	contains(t, h.run(metrics), "kontiki_snapshot_due_timestamp_seconds 1577836800")
+
+	var status struct {
+		Healthy bool
+		Faults  []string
+		Hosts   []struct {
+			Name, Role, Health string
+			Age                int `json:"snapshot_age_seconds"`
+		}
+	}
+	program, arguments := s.command("--status", "--write-out", "json")
+	out, err := exec.Command(program, arguments...).Output()
+	member.Must(0, json.Unmarshal(out, &status))
+	contains(t, fmt.Sprint(status), "is overdue", "{m0 leader healthy ")
+	if err == nil || status.Healthy || status.Hosts[0].Age < 1e8 {
+		t.Errorf("%v: %s", err, out)
+	}
+
+	contains(t, h.run("systemctl start kontiki-backup; "+metrics), "kontiki_snapshot_saved_timestamp_seconds", "4070908800")
+	contains(t, member.Must(s.try("--status", "-w", "json")), `"healthy":true`)
+}
