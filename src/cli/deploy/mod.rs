@@ -61,6 +61,9 @@ pub(crate) struct Arguments {
     /// Format of --status.
     #[arg(short, long, value_name = "FORMAT", default_value = "simple", requires = "status", conflicts_with_all = ["apply", "delete_data", "rejoin", "restore", "recover", "rotate_ca", "replace_ca", "issue", "remove"])]
     write_out: WriteOut,
+    /// Also restart the members that need no update, one at a time and the leader last.
+    #[arg(long, group = "task", conflicts_with_all = ["pause", "browser", "write_out"])]
+    restart: bool,
     /// If this member does not serve, move its data aside and add it again. Separate several names with commas.
     #[arg(long, value_name = "NAME", value_delimiter = ',', conflicts_with_all = ["status", "restore", "rotate_ca", "replace_ca", "issue", "remove"])]
     rejoin: Vec<String>,

@@ -267,8 +267,8 @@ impl<'a> Plan<'a> {
         // A running member that has failed a probe may still be needed for the majority, so stopped members come first.
         // With the leader last, leadership moves only once.
         changes.sort_by_key(|&(change, _, facts)| (change, facts.is_running, facts.leads));
-        for &(change, host, _) in &changes {
-            if change == Change::Update {
+        for &(change, host, facts) in &changes {
+            if change == Change::Restart && !facts.is_current {
                 self.push(host, &[Check]);
             }
         }
@@ -284,7 +284,10 @@ impl<'a> Plan<'a> {
                 ),
                 Change::Retire => self.push(host, &[AwaitAll, Remove]),
                 Change::Clear => self.clear(host, facts, arguments),
-                Change::Update => self.push(host, &[AwaitAll, Update]),
+                Change::Restart if facts.is_current => {
+                    self.push(host, &[AwaitAll, Start, AwaitMember])
+                }
+                Change::Restart => self.push(host, &[AwaitAll, Update]),
             }
         }
         Ok(())
@@ -323,7 +326,8 @@ enum Change {
     Join,
     Retire,
     Clear,
-    Update,
+    /// With an update, if the member needs one.
+    Restart,
 }
 
 impl Change {
@@ -343,8 +347,8 @@ impl Change {
             None => &[Change::Join],
             Some(_) if host.retired && facts.serves => &[Change::Retire, Change::Clear],
             Some(_) if host.retired => &[Change::RemoveDead, Change::Clear],
-            Some(_) if facts.serves && facts.is_current => &[],
-            Some(_) if facts.serves => &[Change::Update],
+            Some(_) if facts.serves && facts.is_current && !arguments.restart => &[],
+            Some(_) if facts.serves => &[Change::Restart],
             Some(_) if rejoins => &[Change::RemoveDead, Change::Empty, Change::Join],
             Some(member) if member.is_learner => &[Change::ResumeJoin],
             Some(_) if facts.has_data || facts.is_prepared => &[Change::Repair],

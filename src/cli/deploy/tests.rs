@@ -112,6 +112,22 @@ fn order_keeps_the_majority() {
     );
 }
 
+/// Goal: `--restart` starts each member once, stopped members first and the leader last.
+#[test]
+fn restart_takes_turns() {
+    let restart = "AwaitAll Start AwaitMember";
+    check(
+        &[
+            &format!("{WELL} leads"),
+            WELL,
+            "voter data serves",
+            "voter data",
+        ],
+        "--restart",
+        &format!("c: Check d: Install Start AwaitMember b: {restart} c: {UPDATE} a: {restart}"),
+    );
+}
+
 /// Goal: a second run continues an interrupted bootstrap, join or retirement, and repeats nothing.
 #[test]
 fn interrupted_runs_continue() {
