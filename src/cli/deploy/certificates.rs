@@ -106,12 +106,14 @@ impl Certificates {
         Ok(self.clients.issue(&path, subject, self.mode)? + &self.clients.chain)
     }
 
+    /// Names both addresses: peers check the source of a connection, and the host's routes choose that.
     pub(super) fn peer(&self, host: &Host) -> Result<String, Error> {
-        self.peers.issue(
-            &self.path(host, "peer"),
-            host_subject(host, &[ServerAuth, ClientAuth]),
-            self.mode,
-        )
+        let mut subject = host_subject(host, &[ServerAuth, ClientAuth]);
+        subject
+            .subject_alt_names
+            .extend(host.peer_address.map(SanType::IpAddress));
+        self.peers
+            .issue(&self.path(host, "peer"), subject, self.mode)
     }
 
     /// A snapshot needs the user `root`.

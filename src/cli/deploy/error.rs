@@ -78,10 +78,20 @@ pub(crate) enum Error {
     )]
     OtherMember(String, String),
     #[error(
+        "the member {0} cannot move from {1} to {2}; put the old address and port back into the inventory. To change them, retire the host, and then add it with the new values and --rejoin {0}"
+    )]
+    MovedUrl(String, String, String),
+    #[error(
+        "the member {0} has its log on {1}, so its log-disk cannot change. Change that key for one host at a time: stop its member, and deploy with --rejoin {0}. With fewer than 3 members, use --restore"
+    )]
+    MovedLog(String, String),
+    #[error(
         "the cluster has a member at {0}, that the inventory does not list; list its host, with `retired: true` to remove it"
     )]
     Unlisted(String),
-    #[error("{0} is a member but has no data; mount its disk, or add it again with --rejoin {1}")]
+    #[error(
+        "{0} is a member but has no data or no log; mount its disks, or add it again with --rejoin {1}"
+    )]
     DataLost(String, String),
     #[error("{0} has data but is not a member; --rejoin {1} moves that data aside")]
     DataStale(String, String),

@@ -11,7 +11,7 @@ use kontiki_node::server::read_root_password;
 use super::certificates::Certificates;
 use super::error::Error;
 use super::follower::CREDENTIALS_PATH;
-use super::inventory::{Backup, Host, Inventory, ROOT_PASSWORD_PATH};
+use super::inventory::{Backup, Host, Inventory, LOG_LINK_PATH, ROOT_PASSWORD_PATH};
 use super::ssh::quote;
 use crate::backup::archive::default_profile;
 use crate::terminal::read_at_most;
@@ -173,16 +173,19 @@ fn unit_word(word: &str) -> String {
 
 fn drop_in(inventory: &Inventory, host: &Host) -> String {
     // Runs as root. A finding must not keep the member down.
-    let fix = match inventory.preflight_fix {
-        true => "ExecStartPre=-+/usr/bin/kontiki preflight --fix --seconds 0\n",
-        false => "",
+    let command = "ExecStartPre=-+/usr/bin/kontiki preflight --fix --seconds 0";
+    let fix = match (inventory.preflight_fix, &host.log_disk) {
+        (true, Some(_)) => format!("{command}\n{command} --data-dir {LOG_LINK_PATH}\n"),
+        (true, None) => format!("{command}\n"),
+        (false, _) => String::new(),
     };
+    let log = host.log_disk.as_ref().map_or("", |_| " log-disk");
     format!(
         "# kontiki deploy overwrites this file. Change the inventory instead.
 [Service]
 EnvironmentFile=
 EnvironmentFile=/etc/kontiki/first-start.env
-ExecStartPre=/bin/sh /etc/kontiki/guard.sh check
+ExecStartPre=/bin/sh /etc/kontiki/guard.sh check{log}
 {fix}ExecStartPost=+/bin/sh /etc/kontiki/guard.sh started
 ExecStart=
 ExecStart={}

@@ -6,7 +6,7 @@ use std::path::{Component, Path, PathBuf};
 use clap::Args as _;
 use serde::Deserialize;
 
-use super::inventory::{Fault, Inventory, check_line, check_name};
+use super::inventory::{Fault, Inventory, READ_ONLY_PATHS, check_line, check_name};
 use super::ssh::quote;
 use crate::backup::archive::{BucketError, locate};
 
@@ -15,8 +15,6 @@ pub(super) const CREDENTIALS_PATH: &str = "/etc/kontiki/s3-credentials";
 const DATA_PATH: &str = "/var/lib/kontiki/data";
 /// Start of the paths of data that a member has set aside.
 const OLD_DATA_PREFIX: &str = "/var/lib/kontiki/data-until-";
-/// Directories that the unit's `ProtectSystem=full` makes read-only.
-const READ_ONLY_PATHS: [&str; 4] = ["/usr", "/etc", "/boot", "/efi"];
 /// Flags whose secrets would be readable in the unit. The follower logs in with its certificate.
 const LOGIN_FLAGS: [&str; 3] = ["user", "password", "auth-jwt-token"];
 

@@ -41,13 +41,15 @@ record() {
 incarnations=$(grep -ahos '"incarnation":"[0-9a-f]*"' $data/identity $data/identity.copy || true)
 incarnation=$(echo "$incarnations" | head --lines 1)
 case "$1" in
-# Runs before each start, and writes nothing. systemd repeats it until the data is back.
+# check [log-disk]: runs before each start, and writes nothing. systemd repeats it until the data is back.
 check)
     if [ -e $data/identity ] || [ -e $data/identity.copy ]; then
         [ -n "$incarnation" ] || fail "$data/identity and its copy are unreadable or corrupt: check the disk. $if_lost"
     else
         [ -e $etc/prepared ] || fail "$data has no member data: mount its disk. $if_lost"
     fi
+    [ $# -eq 1 ] || { [ -L $data/log ] && [ -d $data/log ]; } ||
+        fail "$data/log does not lead to the member's log: mount the log disk. $if_lost"
     read_served ||
         fail "$etc/served cannot be read, so $data may have superseded data: give the file mode 644, or remove it to accept this data"
     [ -n "$incarnation" ] && [ "$incarnation" != "$last" ] || exit 0

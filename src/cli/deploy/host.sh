@@ -7,11 +7,15 @@
 #   started    a member has run here, so a missing data directory is a loss
 #   served     incarnation of each data directory that has run here, newest last; guard.sh rejects the older ones.
 #              If a line "only INCARNATION" names the newest, guard.sh rejects unlisted data too
+#
+# The caller sets $log_disk, which may be empty. There, each data directory has a log of its own, and a link `log` to it.
+# So one rename moves both, and no crash can pair data with another log.
 set -eu
 umask 022
 etc=/etc/kontiki
 units=/etc/systemd/system
 state=/var/lib/kontiki
+logs=$log_disk/kontiki
 schedule_files="$etc/backup.sh $units/kontiki-backup.service $timer"
 follower_files="$etc/s3-credentials $units/kontiki-follower.service"
 member_files="$etc/peer-ca.crt $etc/server.pem $etc/peer.pem $units/kontiki.service.d/deploy.conf $etc/guard.sh $etc/root-credentials"
@@ -46,7 +50,14 @@ survey() {
     done
     if [ -e /usr/bin/kontiki ] || [ -e $etc/package ]; then echo installed; fi
     if [ -e /usr/bin/kontiki ] && [ -e $etc/package ]; then echo "package $(cat $etc/package)"; fi
-    if [ -d $state/data ] && [ -n "$(ls $state/data)" ]; then echo data; fi
+    if [ -e $state/data/identity ] && [ -L $state/data/log ] && [ ! -d $state/data/log/shard-0 ]; then
+        # Data without its log counts as lost.
+        echo started
+    elif [ -d $state/data ] && [ -n "$(ls --ignore log $state/data)" ]; then
+        echo data
+    fi
+    if [ -L $state/data/log ]; then printf 'log %s\n' "$(readlink $state/data/log)"; fi
+    if [ -e $etc/first-start.env ]; then sed -n 's/^ETCD_INITIAL_CLUSTER=/first-members /p' $etc/first-start.env; fi
     if systemctl --quiet is-active kontiki; then echo running; fi
     if [ -e $units/kontiki-follower.service ]; then echo "follower $(follower_text)"; fi
     echo "now $(date +%s)"
@@ -93,6 +104,50 @@ check_write() {
 check_movable() {
     [ -L $state/data ] || ! mountpoint --quiet $state/data ||
         fail "$state/data is a mount point, so it cannot be set aside; mount the disk at $state, with the files in its directory data"
+}
+
+# check_address ADDRESS
+check_address() {
+    command -v ip >/dev/null || return 0
+    ip route get "$1" | grep -q ^local || fail "this host does not have the address $1; configure it, or correct peer-address"
+}
+
+# check_port ADDRESS:PORT
+check_port() {
+    command -v ss >/dev/null || return 0
+    if ss -Hltnp | grep -F -e " $1 " -e " 0.0.0.0:${1##*:} " -e " *:${1##*:} " | grep -vF '"kontiki"'; then
+        fail "another program listens on $1; stop it, or set another client-port or peer-port"
+    fi
+}
+
+# Fails without the mount, which would later hide a new log.
+prepare_log_disk() {
+    mountpoint --quiet "$log_disk" || fail "log-disk: $log_disk is not a mount point; mount the disk there"
+    mkdir -p --mode 700 "$logs"
+    own_logs
+    as_member test -w "$logs" || fail "log-disk: the user kontiki cannot write $logs; check the mount and the modes of its parents"
+}
+
+# On a reinstalled system, the user may have another id. systemd corrects only $state.
+own_logs() {
+    if [ -n "$log_disk" ] && [ -d "$logs" ] && [ "$(stat --format %U "$logs")" != kontiki ]; then chown -R kontiki: "$logs"; fi
+}
+
+# link_new_log DIRECTORY: without a log disk, only removes the link of an earlier attempt.
+link_new_log() {
+    rm -f "$1/log"
+    [ -n "$log_disk" ] || return 0
+    prepare_log_disk
+    log=$(as_member mktemp --directory "$logs/log-$(date --utc +%Y%m%dT%H%M%SZ)-XXXX")
+    install --directory --mode 700 --owner kontiki --group kontiki $state
+    as_member mkdir -p --mode 700 "$1"
+    as_member ln -s "$log" "$1/log"
+    sync "$logs" "$log_disk" "$1" $state
+}
+
+# log_flag DIRECTORY
+log_flag() {
+    if [ -L "$1/log" ]; then echo "--wal-dir=$1/log"; fi
 }
 
 check_flags() {
@@ -217,8 +272,12 @@ follower_status() {
 
 # preflight [--fix]: a fix that fails leaves its warning, and does not stop the run.
 preflight() {
-    [ $# -eq 0 ] || kontiki preflight --data-dir $state --seconds 0 --fix >/dev/null 2>&1 || true
-    kontiki preflight --data-dir $state --seconds 0
+    [ -z "$log_disk" ] || prepare_log_disk
+    for disk in $state ${log_disk:+"$log_disk"}; do
+        [ $# -eq 0 ] || kontiki preflight --data-dir "$disk" --seconds 0 --fix >/dev/null 2>&1 || true
+        printf 'disk %s\n' "$disk"
+        kontiki preflight --data-dir "$disk" --seconds 0
+    done
 }
 
 # Lets the next start use data that has never run here. guard.sh then records it, and is strict again.
@@ -232,7 +291,12 @@ expect_new_data() {
 # prepare VARIABLES: tells a new member its cluster.
 prepare() {
     put $etc/first-start.env "$1"
-    [ -e $state/data/identity ] || expect_new_data
+    # An earlier attempt may still be starting, and must not lose its link meanwhile.
+    [ -e $state/data/identity ] || [ ! -L $state/data/log ] || stop
+    if [ ! -e $state/data/identity ] && [ ! -e $state/data/identity.copy ]; then
+        link_new_log $state/data
+        expect_new_data
+    fi
     touch $etc/prepared
     sync $etc
 }
@@ -240,6 +304,7 @@ prepare() {
 start() {
     # The unit needs this file, which a reinstalled system lacks. A member with data needs none of its variables.
     touch $etc/first-start.env
+    own_logs
     systemctl daemon-reload
     systemctl --quiet enable kontiki
     systemctl reset-failed kontiki 2>/dev/null || true
@@ -282,7 +347,7 @@ json_flag() {
 
 # verify DIRECTORY
 verify() {
-    set -- --data-dir "$1"
+    set -- --data-dir "$1" $(log_flag "$1")
     # After a failure, the operator needs the text.
     output=$(as_member /usr/bin/kontiki verify $(json_flag verify) "$@" 2>&1) ||
         fail "$(as_member /usr/bin/kontiki verify "$@" 2>&1 && printf '%s\n' "$output")"
@@ -345,7 +410,7 @@ copy_backup() {
 
 back_up_data() {
     clear_staging
-    as_member /usr/bin/kontiki backup $staging/backup --data-dir $state/data
+    as_member /usr/bin/kontiki backup $staging/backup --data-dir $state/data $(log_flag $state/data)
     if [ -e $staging/backup/history-id ]; then echo "history $(cat $staging/backup/history-id)"; fi
     print_identity $state/data
 }
@@ -353,7 +418,10 @@ back_up_data() {
 # restore FLAG...
 restore() {
     trap 'rm -rf $staging/backup' EXIT
-    as_member /usr/bin/kontiki restore $staging/backup --data-dir $staging/data --mark-compacted "$@" 2>&1
+    # The data directory must be empty at first.
+    link_new_log $staging
+    as_member /usr/bin/kontiki restore $staging/backup --data-dir $staging/data $(log_flag $staging) --mark-compacted "$@" 2>&1
+    [ -z "$log_disk" ] || mv $staging/log $staging/data
     print_identity $staging/data
 }
 
@@ -396,6 +464,12 @@ uninstall() {
 }
 
 delete_data() {
+    # Older data may have its log on another disk, and lost data leaves a log without a link.
+    for link in $state/data/log $state/data-until-*/log; do
+        log=$(readlink "$link") || continue
+        case "${log##*/}" in log-*Z-????) rm -rf -- "$log" ;; esac
+    done
+    [ -z "$log_disk" ] || rm -rf "$logs"/log-*Z-????
     rm -rf $state/data $state/data-until-* $staging $staged
     delete_marks
 }

@@ -16,8 +16,13 @@ use crate::terminal::read_at_most;
 
 /// Path of the password of the user root on a host.
 pub(super) const ROOT_PASSWORD_PATH: &str = "/etc/kontiki/root-credentials";
+/// Directories that `ProtectSystem=full` makes read-only for a unit.
+pub(super) const READ_ONLY_PATHS: [&str; 4] = ["/usr", "/etc", "/boot", "/efi"];
+/// Link from the data directory to its log on the log disk. `host.sh` makes it.
+pub(super) const LOG_LINK_PATH: &str = "/var/lib/kontiki/data/log";
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
+const PORT_MIN: u16 = 1024;
 const NAME_CHARS_MAX: usize = 63;
 /// Prefixes of the flags that would hide a member's data or its cluster from the plan, or that start no member.
 const RESERVED: [&str; 7] = [
@@ -39,6 +44,13 @@ pub(super) struct Inventory {
     pub(super) cluster: String,
     pub(super) package: PathBuf,
     pub(super) hosts: Vec<Host>,
+    // Defaults for the same keys in `hosts`.
+    #[serde(default, deserialize_with = "with_value")]
+    client_port: Option<NonZeroU16>,
+    #[serde(default, deserialize_with = "with_value")]
+    peer_port: Option<NonZeroU16>,
+    #[serde(default, deserialize_with = "with_value")]
+    log_disk: Option<String>,
     /// Hosts of applications, which get a TCP gateway. Their settings are its flags.
     #[serde(default)]
     pub(super) clients: Vec<Host>,
@@ -57,10 +69,20 @@ pub(super) struct Inventory {
 }
 
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub(super) struct Host {
     pub(super) name: String,
     pub(super) address: IpAddr,
+    /// Address in a separate network for peers.
+    #[serde(default, deserialize_with = "with_value")]
+    pub(super) peer_address: Option<IpAddr>,
+    #[serde(default, deserialize_with = "with_value")]
+    client_port: Option<NonZeroU16>,
+    #[serde(default, deserialize_with = "with_value")]
+    peer_port: Option<NonZeroU16>,
+    /// Mount point of a separate disk for the log.
+    #[serde(default, deserialize_with = "with_value")]
+    pub(super) log_disk: Option<String>,
     /// Destination for ssh, if it is not the address.
     ssh: Option<String>,
     #[serde(default)]
@@ -101,6 +123,10 @@ pub(crate) enum Fault {
     Empty,
     #[error("the setting {0} is reserved for kontiki deploy")]
     Reserved(String),
+    #[error("the setting {0} is reserved for kontiki deploy; use {1} outside `settings`")]
+    HasKey(String, &'static str),
+    #[error("host {0}: {1}")]
+    Layout(String, &'static str),
     #[error("force-new-cluster is reserved; after the loss of a majority, use --recover")]
     Force,
     #[error("settings of {0}: {1}")]
@@ -124,6 +150,11 @@ impl Inventory {
         }
         if let Some(file) = &mut inventory.root_password_file {
             *file = path.with_file_name(&file);
+        }
+        for host in &mut inventory.hosts {
+            host.client_port = host.client_port.or(inventory.client_port);
+            host.peer_port = host.peer_port.or(inventory.peer_port);
+            host.log_disk = host.log_disk.take().or(inventory.log_disk.clone());
         }
         inventory.check()?;
         Ok(inventory)
@@ -188,17 +219,34 @@ impl Inventory {
         let all = || self.hosts.iter().chain(&self.clients);
         for (index, host) in all().enumerate() {
             check_name(&host.name)?;
-            if host.address.is_unspecified() || host.address.is_multicast() {
-                return Err(Fault::Address(host.address));
+            if let Some(address) = host
+                .addresses()
+                .find(|address| address.is_unspecified() || address.is_multicast())
+            {
+                return Err(Fault::Address(address));
             }
             if let Some(twin) = all().take(index).find(|other| host.collides_with(other)) {
                 return Err(Fault::Twice(twin.name.clone(), host.name.clone()));
             }
             if index < self.hosts.len() {
+                host.check_layout()?;
                 self.check_settings(host)?;
+            } else if host.has_layout() {
+                let reason =
+                    "a client host takes no peer-address, client-port, peer-port or log-disk";
+                return Err(Fault::Layout(host.name.clone(), reason));
             } else {
                 gateways::listen_address(self, host)?;
             }
+        }
+        // A member would connect to those peers from an address that its certificate lacks.
+        if self.members().any(|host| host.peer_address.is_some())
+            && let Some(host) = self.members().find(|host| host.peer_address.is_none())
+        {
+            return Err(Fault::Layout(
+                host.name.clone(),
+                "add a peer-address, because other members have one",
+            ));
         }
         let follower = self.follower.as_ref();
         follower.map_or(Ok(()), |follower| follower.check(self))
@@ -213,7 +261,7 @@ impl Inventory {
                 return Err(Fault::Force);
             }
             if fixed.contains_key(name) || RESERVED.iter().any(|prefix| name.starts_with(prefix)) {
-                return Err(Fault::Reserved(name.clone()));
+                return Err(reserved(name));
             }
         }
         self.parse(host).map(drop)
@@ -229,21 +277,73 @@ impl Inventory {
 }
 
 impl Host {
+    pub(super) fn client_socket(&self) -> SocketAddr {
+        SocketAddr::new(
+            self.address,
+            self.client_port.map_or(CLIENT_PORT, u16::from),
+        )
+    }
+
+    pub(super) fn peer_socket(&self) -> SocketAddr {
+        SocketAddr::new(
+            self.peer_address.unwrap_or(self.address),
+            self.peer_port.map_or(PEER_PORT, u16::from),
+        )
+    }
+
     pub(super) fn client_url(&self) -> String {
-        format!("https://{}", SocketAddr::new(self.address, CLIENT_PORT))
+        format!("https://{}", self.client_socket())
     }
 
     pub(super) fn peer_url(&self) -> String {
-        format!("https://{}", SocketAddr::new(self.address, PEER_PORT))
+        format!("https://{}", self.peer_socket())
     }
 
     pub(super) fn destination(&self) -> String {
         self.ssh.clone().unwrap_or_else(|| self.address.to_string())
     }
 
+    fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+        [self.address].into_iter().chain(self.peer_address)
+    }
+
+    fn has_layout(&self) -> bool {
+        self.peer_address.is_some()
+            || self.client_port.or(self.peer_port).is_some()
+            || self.log_disk.is_some()
+    }
+
+    fn check_layout(&self) -> Result<(), Fault> {
+        let invalid = |reason| Err(Fault::Layout(self.name.clone(), reason));
+        let (client, peer) = (self.client_socket(), self.peer_socket());
+        if client == peer {
+            return invalid("client-port and peer-port must differ");
+        }
+        if client.port().min(peer.port()) < PORT_MIN {
+            return invalid("a member does not run as root, so use ports from 1024 on");
+        }
+        let Some(disk) = &self.log_disk else {
+            return Ok(());
+        };
+        check_line(disk)?;
+        let disk = Path::new(disk);
+        let mut unfit = READ_ONLY_PATHS.iter().chain(&["/dev", "/var/lib/kontiki"]);
+        if !disk.is_absolute()
+            || disk.iter().any(|part| part == "..")
+            || unfit.any(|root| disk.join("kontiki").starts_with(root))
+        {
+            return invalid(
+                "log-disk must be the absolute path of a mount point, such as /mnt/log, outside /var/lib/kontiki and the system's directories",
+            );
+        }
+        Ok(())
+    }
+
     fn collides_with(&self, other: &Host) -> bool {
         self.name == other.name
-            || self.address == other.address
+            || self
+                .addresses()
+                .any(|own| other.addresses().any(|others| own == others))
             || self.destination() == other.destination()
     }
 
@@ -262,9 +362,28 @@ impl Host {
             ("peer-cert-file", "/etc/kontiki/peer.pem"),
             ("peer-key-file", "/etc/kontiki/peer.pem"),
         ]
+        .into_iter()
+        .chain(self.log_disk.as_ref().map(|_| ("wal-dir", LOG_LINK_PATH)))
         .map(|(name, value)| (name.into(), value.into()))
-        .into()
+        .collect()
     }
+}
+
+/// Rejects an optional key without a value. Its default could not be corrected after the first start.
+fn with_value<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(
+    input: D,
+) -> Result<Option<T>, D::Error> {
+    T::deserialize(input).map(Some)
+}
+
+fn reserved(name: &str) -> Fault {
+    let keys = match name {
+        "wal-dir" => "the key log-disk",
+        _ if name.ends_with("-client-urls") => "the keys address and client-port",
+        _ if name.ends_with("-peer-urls") => "the keys peer-address and peer-port",
+        _ => return Fault::Reserved(name.into()),
+    };
+    Fault::HasKey(name.into(), keys)
 }
 
 /// The parser blames the last line that it has read for a missing key. At the top level, that line is unrelated.

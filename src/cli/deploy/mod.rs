@@ -9,6 +9,7 @@ mod differences;
 mod error;
 mod follower;
 mod inventory;
+mod layout;
 mod outputs;
 mod plan;
 mod report;

@@ -199,7 +199,9 @@ impl<'a> Plan<'a> {
     /// Stops all old members before the new cluster starts, so that clients never reach both.
     fn replace_cluster(&mut self, hosts: &Survey<'a>, first: &'a Host) {
         for (host, facts) in hosts {
-            if host.name != first.name && (facts.is_installed || facts.has_data) {
+            if host.name != first.name
+                && (facts.is_installed || facts.has_data || facts.has_started)
+            {
                 self.push(host, &[SetAside]);
             }
         }

@@ -24,6 +24,11 @@ impl Report {
         self.0.lines().any(|line| line == fact)
     }
 
+    /// Returns whether a member runs or has run on the host.
+    pub(super) fn has_member(&self) -> bool {
+        self.has("data") || self.has("running") || self.has("started")
+    }
+
     pub(super) fn value(&self, fact: &str) -> Option<&str> {
         self.values(fact).next()
     }

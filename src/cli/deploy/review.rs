@@ -7,7 +7,7 @@ use super::inventory::Inventory;
 use super::report::unit_settings;
 use super::steps::Deployment;
 use super::survey::{Health, State};
-use super::{checks, issue};
+use super::{checks, issue, layout};
 use crate::terminal::output::say;
 
 /// Reviews a run that keeps the cluster's data.
@@ -22,6 +22,16 @@ pub(super) fn replacement(inventory: &Inventory, states: &[State]) -> Result<(),
     for state in states.iter().filter(|state| !state.host.retired) {
         checks::limits(inventory, state.host, &state.report, 0)?;
         checks::election_timeout(inventory, state.host, &state.report, None)?;
+    }
+    Ok(())
+}
+
+/// Checks the layout of each host that keeps its data.
+pub(super) fn kept_data(states: &[State], rejoin: &[String]) -> Result<(), Error> {
+    for state in states.iter().filter(|state| !state.host.retired) {
+        if state.facts.has_data && (state.facts.serves || !rejoin.contains(&state.host.name)) {
+            layout::check_data(state.host, &state.report)?;
+        }
     }
     Ok(())
 }

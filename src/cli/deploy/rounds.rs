@@ -30,6 +30,7 @@ pub(super) fn converge<'a>(
             if arguments.apply {
                 gateways::follow_restore(deployment, &states);
             }
+            review::kept_data(&states, &arguments.rejoin)?;
             review::change(deployment, &states)?;
         }
         let plan = Plan::new(
@@ -106,6 +107,7 @@ pub(super) fn replace_cluster(
         Some(name) => {
             // The longer log of an earlier cluster would pass for the newer log.
             check_one_cluster(&states, &abandoned)?;
+            review::kept_data(&states, &abandoned)?;
             Plan::recover(&hosts, name, members.is_ok())?
         }
         None => Plan::restore(&hosts, deployment.backup.as_ref().and_then(Backup::host))?,

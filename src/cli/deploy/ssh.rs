@@ -33,16 +33,18 @@ impl Ssh<'_> {
         // With the braces, a script that was cut off runs not at all.
         self.shell(
             "",
-            format!("{{\n{FUNCTIONS}{calls}\n}} </dev/null\n").as_bytes(),
+            format!("{{\n{}\n}} </dev/null\n", self.script(calls)).as_bytes(),
         )
     }
 
     /// Runs a call that reads `input`.
     pub(super) fn feed(&self, call: &str, input: impl Read + Send) -> Result<String, Error> {
-        self.shell(
-            &format!("-c {}", quote(&format!("{FUNCTIONS}{call}"))),
-            input,
-        )
+        self.shell(&format!("-c {}", quote(&self.script(call))), input)
+    }
+
+    fn script(&self, calls: &str) -> String {
+        let log_disk = quote(self.host.log_disk.as_deref().unwrap_or_default());
+        format!("log_disk={log_disk}\n{FUNCTIONS}{calls}")
     }
 
     fn shell(&self, arguments: &str, mut input: impl Read + Send) -> Result<String, Error> {

@@ -224,12 +224,19 @@ impl Deployment<'_> {
         } else {
             ""
         };
-        let report = self.ssh(host).run(&format!("preflight {fix}"))?;
+        let mut calls = String::from_iter(
+            host.peer_address
+                .map(|address| format!("check_address {address}\n")),
+        );
+        for socket in [host.client_socket(), host.peer_socket()] {
+            calls += &format!("check_port '{socket}'\n");
+        }
+        let report = self.ssh(host).run(&format!("{calls}preflight {fix}"))?;
         let mut is_warning = false;
         for line in report.lines() {
             // Indented lines have the remedy of the finding above them.
             is_warning = line.starts_with("WARN") || is_warning && line.starts_with(' ');
-            if is_warning {
+            if is_warning || host.log_disk.is_some() && line.starts_with("disk ") {
                 say!("      {line}");
             }
         }

@@ -6,13 +6,12 @@ use kontiki_node::client::in_parallel;
 
 use super::cluster::Writes;
 use super::error::Error;
-use super::files::DROP_IN_PATH;
 use super::inventory::Host;
 use super::plan::{Facts, Staged};
-use super::report::{Report, unit_settings};
+use super::report::Report;
 use super::ssh::quote;
 use super::steps::Deployment;
-use super::{checks, differences};
+use super::{checks, differences, layout};
 use crate::terminal::progress;
 
 /// Result of the survey of one host.
@@ -127,7 +126,7 @@ impl<'a> Deployment<'a> {
     fn check_owner(&self, host: &Host, report: &Report) -> Result<(), Error> {
         let has_own_ca = self.has_own_ca(report);
         let is_ours = has_own_ca.is_some_and(|is_own| is_own || self.replaces_ca);
-        if !is_ours && (report.has("data") || report.has("running") || report.has("started")) {
+        if !is_ours && report.has_member() {
             let error = match has_own_ca {
                 Some(_) => Error::Foreign,
                 None => Error::NoCa,
@@ -137,11 +136,7 @@ impl<'a> Deployment<'a> {
                 self.certificates.directory.clone(),
             ));
         }
-        // The DNS name of a retired host may have moved to its replacement.
-        match unit_settings(&report.text(DROP_IN_PATH)).remove("listen-peer-urls") {
-            Some(url) if url != host.peer_url() => Err(Error::OtherMember(host.name.clone(), url)),
-            _ => Ok(()),
-        }
+        layout::check_unit(host, report)
     }
 }
 

@@ -275,6 +275,29 @@ fn mistakes_are_named() {
             "root-password-file: a\nsettings: {root-password-file: /b}",
             "reserved",
         ),
+        (
+            "- {name: b, address: 127.0.0.2, peer-address: 127.0.0.1}",
+            "a and b have the same",
+        ),
+        (
+            "- {name: b, address: 127.0.0.2, peer-address: '::'}",
+            "not the address",
+        ),
+        (
+            "- {name: b, address: 127.0.0.2, peer-address: 127.0.1.2}",
+            "host a: add a peer-address",
+        ),
+        ("client-port: 2380", "must differ"),
+        ("peer-port: 443", "from 1024 on"),
+        ("log-disk:\n", "the value is missing"),
+        ("log-disk: log", "absolute path"),
+        ("log-disk: /dev/sdb", "mount point"),
+        ("log-disk: /var/lib", "outside /var/lib/kontiki"),
+        ("settings: {wal-dir: /log}", "use the key log-disk"),
+        (
+            "clients: [{name: b, address: 127.0.0.2, client-port: 3000}]",
+            "a client host takes no",
+        ),
         ("setings: {}", "unknown field"),
         ("settings: {name: b}", "reserved"),
         ("settings: {force-new-cluster: true}", "reserved"),
@@ -391,7 +414,7 @@ fn recovery_needs_a_loss() {
     recover(
         &["data", "data", "retired", "retired", "started"],
         &format!(
-            "a: {INSTALL} b: {INSTALL} e: {INSTALL} a: Stop b: Stop a: Stage b: SetAside a: {ACTIVATE}"
+            "a: {INSTALL} b: {INSTALL} e: {INSTALL} a: Stop b: Stop a: Stage b: SetAside e: SetAside a: {ACTIVATE}"
         ),
     );
     recover(&["staged", "retired", "retired"], &format!("a: {ACTIVATE}"));
@@ -557,6 +580,61 @@ fn short_election_timeout_is_rejected() {
         let outcome =
             checks::election_timeout(&inventory, &inventory.hosts[0], &report, leader.as_ref());
         assert_eq!(outcome.is_ok(), is_valid, "{old:?} -> {new}");
+    }
+}
+
+/// Goal: a host's own ports and log disk win over those of the cluster.
+#[test]
+fn layout_is_read() {
+    let inventory = read(
+        "- {name: a, address: 127.0.0.1, peer-address: '::1'}\n\
+         - {name: b, address: 127.0.0.2, peer-address: '::2', peer-port: 5000, log-disk: /b}\n\
+         client-port: 3000\npeer-port: 4000\nlog-disk: /a",
+    )
+    .unwrap();
+    let layout = |host: &inventory::Host| {
+        format!(
+            "{} {} {:?}",
+            host.client_socket(),
+            host.peer_socket(),
+            host.log_disk
+        )
+    };
+    assert_eq!(
+        Vec::from_iter(inventory.members().map(layout)),
+        [
+            r#"127.0.0.1:3000 [::1]:4000 Some("/a")"#,
+            r#"127.0.0.2:3000 [::2]:5000 Some("/b")"#
+        ]
+    );
+}
+
+/// Goal: ports and the log disk can change only before the first start. After `--remove`, the client port can too.
+#[test]
+fn layout_of_a_member_is_fixed() {
+    let pki = tempfile::tempdir().unwrap();
+    let unit = deployed(pki.path(), "").0;
+    let member = format!("{unit}data\n");
+    let apart = format!("{member}log /a b/kontiki/log-1\n");
+    let removed = "data\nfirst-members ab=x,a=https://127.0.0.1:2380\n".to_owned();
+    for (report, new, expected) in [
+        (&unit, "peer-port: 3000", "Ok"),
+        (&member, "peer-port: 2380", "Ok"),
+        (&member, "peer-port: 3000", "MovedUrl"),
+        (&member, "client-port: 3000", "MovedUrl"),
+        (&member, "log-disk: /a", "MovedLog"),
+        (&apart, "log-disk: /a b/", "Ok"),
+        (&apart, "log-disk: /a", "MovedLog"),
+        (&apart, "", "MovedLog"),
+        (&removed, "client-port: 3000", "Ok"),
+        (&removed, "peer-port: 3000", "MovedUrl"),
+    ] {
+        let (host, report) = (&single(new).hosts[0], Report(report.clone()));
+        let outcome = layout::check_unit(host, &report).and(layout::check_data(host, &report));
+        assert!(
+            format!("{outcome:?}").contains(expected),
+            "{new}: {outcome:?}"
+        );
     }
 }
 

@@ -40,7 +40,7 @@ func newSite(t *testing.T, hosts []*host) *site {
 func (s *site) command(flags ...string) (string, []string) {
 	text := fmt.Sprintf("cluster: test\npackage: %s\nssh-options: [-F, %s]\nhosts:\n", s.deb, s.hosts[0].sshConfig)
 	for _, h := range s.hosts {
-		text += fmt.Sprintf("- {name: %s, address: %s, retired: %v}\n", h.name, h.address, slices.Contains(s.retired, h))
+		text += fmt.Sprintf("- {name: %s, address: %s, retired: %v%s}\n", h.name, h.address, slices.Contains(s.retired, h), h.layoutKeys())
 	}
 	write(s.directory+"/inventory.yaml", text+s.more)
 	return cmp.Or(s.program, member.Subject(s.t).Binary), append([]string{"deploy", s.directory + "/inventory.yaml"}, flags...)
@@ -83,7 +83,7 @@ func (s *site) pki(name string) string { return s.directory + "/test.pki/" + nam
 
 func endpoints(hosts []*host) (urls []string) {
 	for _, h := range hosts {
-		urls = append(urls, "https://"+h.address+":2379")
+		urls = append(urls, h.clientURL())
 	}
 	return urls
 }

@@ -67,6 +67,7 @@ type host struct {
 	systemd                        *exec.Cmd
 	// cutFrom has the hosts that get none of its packets, also after a reboot.
 	cutFrom []*host
+	layout
 }
 
 // bootHosts returns hosts that accept logins.
@@ -124,7 +125,7 @@ func (h *host) powerOn() {
 	run(t, "sh", "-ec", fmt.Sprintf("ip link add to%[1]d up master hub type veth peer eth0 address 02:00:00:00:01:%02[2]x netns %[1]d",
 		h.systemd.Process.Pid, h.number))
 	h.cut(h.cutFrom)
-	h.ip("address add "+h.address+"/24 dev eth0", "link set eth0 up")
+	h.ip("address add "+h.address+"/24 dev eth0", "address add "+h.peerAddress()+"/24 dev eth0", "link set eth0 up")
 }
 
 func (h *host) isOn() bool { return h.systemd.ProcessState == nil }
@@ -138,7 +139,7 @@ func (h *host) ip(commands ...string) {
 func (h *host) cut(others []*host) {
 	commands := []string{"route flush table all type blackhole"}
 	for _, other := range others {
-		commands = append(commands, "route add blackhole "+other.address)
+		commands = append(commands, "route add blackhole "+other.address, "route add blackhole "+other.peerAddress())
 	}
 	h.cutFrom = others
 	h.ip(commands...)
