@@ -2,16 +2,20 @@
 groups:
   - name: kontiki
     rules:
-      # A target that is down has only the series up. These two rules remember what it was, for as long as it is down.
+      # A target that is down has only the series up. These rules remember what it was, for as long as it is down.
       - record: kontiki:backup_up
         expr: |
           (up and on (job, instance) kontiki_backup_lag_seconds)
           or (up == 0 and last_over_time(kontiki:backup_up[1d]))
+      - record: kontiki:gateway_up
+        expr: |
+          (up and on (job, instance) kontiki_gateway_serving)
+          or (up == 0 and last_over_time(kontiki:gateway_up[1d]))
       - record: kontiki:member_up
         expr: |
           (up and on (job, instance) kontiki_version)
           or (up == 0 and last_over_time(kontiki:member_up[1d]))
-          or (up{job=~".*kontiki(-peers)?"} == 0 unless kontiki:backup_up)
+          or (up{job=~".*kontiki(-peers)?"} == 0 unless kontiki:backup_up unless kontiki:gateway_up)
       - alert: KontikiClusterDown
         # Also fires, for a day, if service discovery drops all members.
         expr: |
@@ -51,6 +55,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has no connection to member {{ $labels.Remote }}."
+      - alert: KontikiMemberLagging
+        # Measures time, because a harmless number of entries depends on the rate of writes.
+        expr: |
+          etcd_server_proposals_applied_total < on (cluster, namespace, job, shard) group_left
+          max by (cluster, namespace, job, shard) (etcd_server_proposals_committed_total offset 2m)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is over 2 minutes behind{{ with $labels.shard }} in shard {{ . }}{{ end }}. Check its disk and its log."
       - alert: KontikiFrequentElections
         expr: increase(etcd_server_leader_changes_seen_total[15m]) > 4
         for: 5m
@@ -102,3 +115,22 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The continuous backup at {{ $labels.instance }} does not respond. Its log has the cause."
+      - alert: KontikiSnapshotOverdue
+        # Hosts of kontiki deploy provide this metric through node_exporter's textfile collector.
+        expr: time() - kontiki_snapshot_due_timestamp_seconds > 3600
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The scheduled backup on {{ $labels.instance }} is overdue. See journalctl -u kontiki-backup."
+      - alert: KontikiGatewayDown
+        expr: kontiki:gateway_up == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The gateway {{ $labels.instance }} does not respond, so its applications cannot connect. Read its log."
+      - alert: KontikiGatewayNotServing
+        expr: kontiki_gateway_serving == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The gateway {{ $labels.instance }} has no serving member. Its /health shows the state of each."

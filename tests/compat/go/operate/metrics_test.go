@@ -176,6 +176,12 @@ func TestPeers(t *testing.T) {
 	types, backup := scrape(leader.URL()).types, member.FreeAddress(t)
 	inBackground(t, leader.Kind.Binary, "backup", "--follow", t.TempDir(), "--endpoints", leader.Address, "--listen-metrics", backup).await(t, "starting timeline")
 	maps.Copy(types, scrape("http://"+backup).types)
+	gateway := member.FreeAddress(t)
+	inBackground(t, leader.Kind.Binary, "gateway", "start", "--endpoints", leader.Address, "--listen-addr", member.FreeAddress(t),
+		"--metrics-addr", gateway).await(t, "ready to proxy")
+	maps.Copy(types, scrape("http://"+gateway).types)
+	// A script of `kontiki deploy` writes this metric. TestStatusOfBackups in the package hosts reads it.
+	types["kontiki_snapshot_due_timestamp_seconds"] = "gauge"
 	names := regexp.MustCompile(`\b(etcd|kontiki|grpc_server|process)_\w+`)
 	for _, file := range []string{"grafana.json", "alerts.yml"} {
 		for _, name := range names.FindAllString(string(member.Must(os.ReadFile("../../../../tools/deploy/"+file))), -1) {

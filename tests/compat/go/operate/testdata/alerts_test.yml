@@ -220,3 +220,57 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, instance: a}
             exp_annotations: {summary: "The continuous backup at a is behind or not restorable. Its log has the cause."}
+  - name: a member applies nothing, beside one that trails and an idle shard
+    interval: 1m
+    input_series:
+      - {series: 'etcd_server_proposals_applied_total{instance="a"}', values: 900x10}
+      - {series: 'etcd_server_proposals_applied_total{instance="b"}', values: 0+1000x10}
+      - {series: 'etcd_server_proposals_committed_total{instance="b"}', values: 900+1000x10}
+      - {series: 'etcd_server_proposals_applied_total{instance="b", shard="1"}', values: 5x10}
+      - {series: 'etcd_server_proposals_committed_total{instance="b", shard="1"}', values: 5x10}
+    alert_rule_test:
+      - {alertname: KontikiMemberLagging, eval_time: 7m}
+      - alertname: KontikiMemberLagging
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations: {summary: "a is over 2 minutes behind. Check its disk and its log."}
+  - name: a snapshot is overdue
+    interval: 1m
+    input_series:
+      - {series: 'kontiki_snapshot_due_timestamp_seconds{instance="a"}', values: 0x70}
+      - {series: 'kontiki_snapshot_due_timestamp_seconds{instance="b"}', values: 0x50 86400x20}
+    alert_rule_test:
+      - {alertname: KontikiSnapshotOverdue, eval_time: 61m}
+      - alertname: KontikiSnapshotOverdue
+        eval_time: 62m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: a}
+            exp_annotations: {summary: "The scheduled backup on a is overdue. See journalctl -u kontiki-backup."}
+  - name: a gateway in the members' job is down
+    interval: 1m
+    input_series:
+      - {series: 'up{instance="a", job="kontiki"}', values: 1 0x9}
+      - {series: 'kontiki_gateway_serving{instance="a", job="kontiki"}', values: 1 stale}
+      - {series: 'up{instance="b"}', values: 1x10}
+      - {series: 'kontiki_gateway_serving{instance="b"}', values: 1x10}
+    alert_rule_test:
+      - {alertname: KontikiGatewayDown, eval_time: 1m}
+      - alertname: KontikiGatewayDown
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: a, job: kontiki}
+            exp_annotations: {summary: "The gateway a does not respond, so its applications cannot connect. Read its log."}
+      - {alertname: KontikiMemberDown, eval_time: 9m}
+  - name: a gateway has no member
+    interval: 1m
+    input_series:
+      - {series: 'kontiki_gateway_serving{instance="a"}', values: 1 0x5}
+      - {series: 'kontiki_gateway_serving{instance="b"}', values: 1 0 1x5}
+    alert_rule_test:
+      - {alertname: KontikiGatewayNotServing, eval_time: 1m}
+      - alertname: KontikiGatewayNotServing
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: a}
+            exp_annotations: {summary: "The gateway a has no serving member. Its /health shows the state of each."}
