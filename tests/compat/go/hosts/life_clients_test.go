@@ -7,28 +7,38 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"net"
 	"net/http"
 	"sync"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+	"google.golang.org/grpc"
 
 	"kontiki/tests/go/model"
 	"kontiki/tests/member"
 )
 
 const (
-	rootFile     = "root.pem"
-	strangerFile = "clients/stranger.pem"
-	callTimeout  = 15 * time.Second
+	rootFile       = "root.pem"
+	strangerFile   = "clients/stranger.pem"
+	gatewayAddress = "127.0.0.1:23790"
+	callTimeout    = 15 * time.Second
 )
 
-// withClient connects with a certificate as it is now.
+// withClient connects with a certificate as it is now. The client host stands for its gateway.
 func (l *life) withClient(file string, use func(context.Context, *clientv3.Client) error, hosts ...*host) error {
 	ctx, cancel := context.WithTimeout(l.t.Context(), callTimeout)
 	defer cancel()
-	client := member.Must(clientv3.New(clientv3.Config{Endpoints: endpoints(hosts), TLS: l.credentials(file), Logger: zap.NewNop()}))
+	config := clientv3.Config{Endpoints: endpoints(hosts), TLS: l.credentials(file), Logger: zap.NewNop()}
+	if hosts[0] == l.app {
+		config.Endpoints = []string{"https://" + gatewayAddress}
+		config.DialOptions = []grpc.DialOption{grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) {
+			return net.Dial("unix", l.appSocket)
+		})}
+	}
+	client := member.Must(clientv3.New(config))
 	defer client.Close()
 	return use(ctx, client)
 }
@@ -69,13 +79,19 @@ func (l *life) checkData(hosts []*host) {
 	}
 }
 
+func (l *life) checkApplication() {
+	if err := l.compare(l.app, l.State); err != nil {
+		l.t.Fatalf("the gateway does not lead to the state of the model: %v", err)
+	}
+}
+
 // checkRevoked expects that a member rejects the certificates of replaced CAs.
 func (l *life) checkRevoked(h *host) {
 	for _, old := range l.revoked {
 		config := l.credentials(rootFile)
 		config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &old, nil }
 		client := http.Client{Transport: &http.Transport{TLSClientConfig: config}, Timeout: callTimeout}
-		if _, err := client.Get("https://" + h.address + ":2379/version"); err == nil {
+		if _, err := client.Get(h.clientURL() + "/version"); err == nil {
 			l.t.Fatalf("%s accepts a certificate of a replaced CA", h.name)
 		}
 	}
@@ -105,10 +121,13 @@ func (l *life) perform(hosts []*host, op model.Operation) {
 	l.State = after
 }
 
-// deployUnderWrites adds keys during a command. Each write is repeated until it is acknowledged.
+// deployUnderWrites adds keys during a command, directly or through the gateway. Each write is repeated until it is acknowledged.
 func (l *life) deployUnderWrites(flags ...string) {
 	l.t.Helper()
 	hosts, prefix := where(l.hosts, func(h *host) bool { return l.data[h] != nil }), l.NextSerial()
+	if l.OneIn(2) {
+		hosts = []*host{l.app}
+	}
 	next := func() model.Operation { return model.Create(fmt.Sprint("during/", prefix, "/", l.State.Revision)) }
 	send := func() error {
 		op := next()

@@ -26,7 +26,11 @@ func (l *life) survive(o outage) {
 		victims = append(without(victims, cutOff), cutOff...)
 	}
 	victims = victims[:o.lossCount]
-	l.strike(victims, o.loss)
+	disk := mountPoint
+	if o.hitsLog && l.layout.hasLogDisk {
+		disk = logs
+	}
+	l.strike(victims, o.loss, disk)
 	l.checkOutage(cutOff)
 
 	for _, h := range where(l.hosts, (*host).isOn) {
@@ -46,7 +50,7 @@ func (l *life) survive(o outage) {
 	case lostMount:
 		for _, h := range victims {
 			// Fails if the member has written beneath the mount.
-			h.run("mv -T " + unmountedDisk + " " + mountPoint)
+			run(l.t, "mv", "-T", h.root+unmountedDisk, h.root+disk)
 		}
 		fallthrough
 	case lostPower:
@@ -107,7 +111,7 @@ func (l *life) cutLinks(o outage) []*host {
 	return minority
 }
 
-func (l *life) strike(victims []*host, kind loss) {
+func (l *life) strike(victims []*host, kind loss, disk string) {
 	l.t.Logf("%s: %s", kind, names(victims))
 	for _, h := range victims {
 		h.powerOff()
@@ -122,12 +126,12 @@ func (l *life) strike(victims []*host, kind loss) {
 			member.Must(0, os.RemoveAll(h.root+mountPoint))
 			continue
 		case lostMount:
-			member.Must(0, os.Rename(h.root+mountPoint, h.root+unmountedDisk))
+			member.Must(0, os.Rename(h.root+disk, h.root+unmountedDisk))
 		case lostSystem:
 			h.eraseSystem()
 			l.backups = slices.DeleteFunc(l.backups, func(b backup) bool { return b.host == h })
 		case lostDisk:
-			member.Must(0, os.RemoveAll(h.root+mountPoint))
+			member.Must(0, os.RemoveAll(h.root+disk))
 		}
 		h.powerOn()
 	}

@@ -18,7 +18,9 @@ type plan struct {
 	size int
 	// startsReleased lets the last release deploy the cluster, if KONTIKI_RELEASED_BIN names it.
 	startsReleased bool
-	steps          []step
+	// layout is that of all hosts, unless the last release deploys them.
+	layout
+	steps []step
 }
 
 // step is a task of the operator, or an outage and its repair.
@@ -33,6 +35,7 @@ type task string
 const (
 	create  task = "deploy a new cluster"
 	change  task = "change a setting"
+	restart task = "restart"
 	upgrade task = "upgrade"
 	replace task = "replace a host"
 	rotate  task = "rotate the CAs"
@@ -50,6 +53,8 @@ type outage struct {
 	lossCount  int
 	sparesCut  bool
 	losesState bool
+	// With hitsLog, a lost mount or disk is the log disk, if the hosts have one.
+	hitsLog bool
 }
 
 type loss string
@@ -81,13 +86,14 @@ func (s step) String() string {
 func drawPlan(seed uint64) plan {
 	random := rand.New(rand.NewPCG(seed, math.MaxUint64))
 	p := plan{size: model.OneOf(random, 3, 5), startsReleased: random.IntN(4) == 0}
+	p.layout = layout{random.IntN(2) == 0, random.IntN(2) == 0, model.OneOf(random, 0, 3000)}
 	for i := range 1 + stepCount {
 		s := step{interruption: model.OneOf(random, uninterrupted, uninterrupted, uninterrupted, killed, rebooted)}
 		switch {
 		case i == 0:
 			s.task = create
 		case random.IntN(2) == 0:
-			s.task = model.OneOf(random, change, upgrade, replace, rotate, restore)
+			s.task = model.OneOf(random, change, restart, upgrade, replace, rotate, restore)
 		default:
 			s.task, s.outage = repair, drawOutage(random, p.size)
 		}
@@ -106,6 +112,7 @@ func drawOutage(random *rand.Rand, size int) outage {
 		lossCount:  model.OneOf(random, random.IntN(size), minority, minority+1, minority+1, size),
 		sparesCut:  random.IntN(3) > 0,
 		losesState: random.IntN(6) == 0,
+		hitsLog:    random.IntN(2) == 0,
 	}
 }
 

@@ -18,7 +18,7 @@ const revisionBumpMin = 1_000_000_000
 func (l *life) attempt(flags ...string) (string, error) {
 	l.deb = l.versions + "/" + l.version + ".tar.gz"
 	l.more = fmt.Sprintf("settings: {cores: 1, bcrypt-cost: 4, wal-write: written, heartbeat-interval: 200, election-timeout: 1500, max-txn-ops: %d}\n", l.txnOpsMax) +
-		"backup: {schedule: '2099-01-01', keep: 1}"
+		"backup: {schedule: '2099-01-01', keep: 1}\nclients: [{name: app, address: " + l.app.address + "}]"
 	flags = append(flags, "--patience=90")
 	if l.interruption != uninterrupted && l.program == "" {
 		l.interruptAnywhere(flags)
@@ -89,6 +89,20 @@ func (l *life) create() {
 func (l *life) change() {
 	l.txnOpsMax++
 	l.deployUnderWrites()
+}
+
+func (l *life) restart() {
+	const invocation = "systemctl show --property InvocationID kontiki"
+	before := map[*host]string{}
+	for _, h := range l.hosts {
+		before[h] = h.run(invocation)
+	}
+	l.deployUnderWrites("--restart")
+	for h, id := range before {
+		if h.run(invocation) == id {
+			l.t.Errorf("%s was not restarted", h.name)
+		}
+	}
 }
 
 func (l *life) upgrade() {

@@ -11,6 +11,7 @@ import (
 	"io"
 	"math/rand/v2"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -25,7 +26,8 @@ import (
 const resultsVariable = "KONTIKI_LIFE_RESULTS"
 
 // TestSeededLife: in any sequence of tasks and outages, the commands of the manual bring a deployed cluster back. It
-// keeps its authentication, its good backups, and each acknowledged write that a host still has.
+// keeps its authentication, its good backups, and each acknowledged write that a host still has. An application behind a
+// gateway reaches the cluster whenever a majority serves.
 //
 //	life -> life_plan -> life_tasks, life_outages -> life_backups -> life_clients -> package model
 func TestSeededLife(t *testing.T) {
@@ -41,7 +43,10 @@ func TestSeededLife(t *testing.T) {
 			l := newLife(t, p.size, versions)
 			if p.startsReleased && released != "" {
 				l.program, l.version = released, "released"
+			} else {
+				l.layout = p.layout
 			}
+			l.provide(l.hosts)
 			l.run(seed, p.steps)
 		})
 	}
@@ -110,6 +115,10 @@ type life struct {
 	version   string
 	txnOpsMax int
 	hostCount int
+	layout    layout
+	// app is a client host. The Unix socket appSocket leads to its gateway.
+	app       *host
+	appSocket string
 
 	// data has the state on each host's disk. A host without its disk is missing.
 	data map[*host]*model.State
@@ -125,20 +134,26 @@ type life struct {
 }
 
 func newLife(t *testing.T, size int, versions string) *life {
-	l := &life{site: &site{t: t, directory: t.TempDir(), hosts: bootHosts(t, size)}, versions: versions,
-		version: "current", txnOpsMax: 200, hostCount: size, data: map[*host]*model.State{}}
+	hosts := bootHosts(t, size+1)
+	l := &life{site: &site{t: t, directory: t.TempDir(), hosts: hosts[:size:size]}, app: hosts[size], versions: versions,
+		version: "current", txnOpsMax: 200, hostCount: len(hosts), data: map[*host]*model.State{}}
 	l.State = model.NewState()
 	// Handshakes and sudo would take most of the time. The path of a socket must be short.
 	sockets, config := member.Must(os.MkdirTemp("", "ssh")), l.hosts[0].sshConfig
 	t.Cleanup(func() { _ = os.RemoveAll(sockets) })
 	write(config, "User root\n"+run(t, "cat", config)+"\nControlMaster auto\nControlPersist 300\nControlPath "+sockets+"/%h\n")
-	l.provide(l.hosts)
+	l.provide(hosts[size:])
+	l.appSocket = sockets + "/gateway"
+	tunnel := exec.CommandContext(t.Context(), "ssh", "-F", config, "-S", "none", "-N", "-L", l.appSocket+":"+gatewayAddress, l.app.address)
+	member.Must(0, tunnel.Start())
+	t.Cleanup(func() { _ = tunnel.Wait() })
 	return l
 }
 
-// provide gives new hosts the programs that the archives start.
+// provide gives new hosts their layout, and the programs that the archives start.
 func (l *life) provide(hosts []*host) {
 	for _, h := range hosts {
+		h.layout = l.layout
 		run(l.t, "cp", "--archive", "--link", l.versions, h.root+"/versions")
 	}
 }
@@ -154,11 +169,11 @@ func (l *life) run(seed uint64, steps []step) {
 		}
 	}()
 	for i, s := range steps {
-		journal = append(journal, fmt.Sprintf("step %d on %d hosts with the %s package: %v", i, len(l.hosts), l.version, s))
+		journal = append(journal, fmt.Sprintf("step %d on %d hosts %+v with the %s package: %v", i, len(l.hosts), l.layout, l.version, s))
 		l.t.Log(journal[i])
 		// With numbers of its own, a step does not depend on the timing of earlier steps.
 		l.Random, l.interruption = rand.New(rand.NewPCG(seed, uint64(i))), s.interruption
-		map[task]func(){create: l.create, change: l.change, upgrade: l.upgrade, replace: l.replace, rotate: l.rotate,
+		map[task]func(){create: l.create, change: l.change, restart: l.restart, upgrade: l.upgrade, replace: l.replace, rotate: l.rotate,
 			restore: l.restoreAny, repair: func() { l.survive(s.outage) }}[s.task]()
 		l.hosts, l.retired = without(l.hosts, l.retired), nil
 		l.checkDeployment()
@@ -180,13 +195,14 @@ func (l *life) serve(hosts []*host) {
 	// States are ordered by their revisions, which a change of users or leases does not raise.
 	l.perform(hosts, l.DrawPut())
 	l.checkData(hosts)
+	l.checkApplication()
 }
 
 // checkDeployment expects that the hosts run what the inventory says, and that the command agrees.
 func (l *life) checkDeployment() {
 	member.Await(l.t, func() error {
 		out, err := l.try()
-		if err == nil && (!strings.Contains(out, "Nothing to do") || strings.Count(out, " healthy") != len(l.hosts) || strings.Contains(out, "unfinished")) {
+		if err == nil && (strings.Count(out, "Nothing to do") != 2 || strings.Count(out, " healthy") != len(l.hosts) || strings.Contains(out, "unfinished")) {
 			return errors.New("the deployment has succeeded, but is incomplete")
 		}
 		return err
