@@ -170,7 +170,8 @@ pub(super) fn edge_config(
 ) -> EdgeConfig {
     const NEVER: Duration = Duration::from_secs(u32::MAX as u64);
     let core_count = loads.core_count();
-    let metrics = Metrics::new(core_count, config.has_extensive_metrics, clock::wall());
+    let mut metrics = Metrics::new(core_count, config.has_extensive_metrics, clock::wall());
+    metrics.flags = config.flags.published().collect();
     EdgeConfig {
         loads: Arc::new(loads),
         request_size_bytes_max: config.limits.request_size_bytes_max,

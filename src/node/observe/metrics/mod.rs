@@ -56,6 +56,8 @@ pub struct Metrics {
     /// Start of the process, since the Unix epoch.
     pub(crate) started: Duration,
     pub(super) recent: Recent,
+    /// Flags with their values, without secrets.
+    pub(crate) flags: Vec<(&'static str, String)>,
 }
 
 /// Type, name, help and value of a series.
@@ -74,6 +76,7 @@ impl Metrics {
             is_extensive,
             started,
             recent: Recent::default(),
+            flags: Vec::new(),
         }
     }
 
@@ -137,6 +140,16 @@ impl Metrics {
             ("kontiki_io_backend", "backend", Backend::current().name()),
         ] {
             sheet.add_text(name, label, value);
+        }
+        for (name, value) in &self.flags {
+            let labels = [("name", *name), ("value", value)];
+            sheet.add(
+                GAUGE,
+                "kontiki_flag",
+                "1, with a flag's value in the label.",
+                &labels,
+                1.0,
+            );
         }
         if let Some(commit) = crate::commit::known() {
             sheet.add_text("kontiki_source_commit", "commit", commit);
