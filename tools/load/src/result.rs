@@ -417,7 +417,7 @@ impl RunResult {
     }
 
     /// Returns the kinds of operations in the totals. The events of a steady load are part of the cost of its puts.
-    fn counted(&self) -> impl Iterator<Item = &OpResult> {
+    pub(crate) fn counted(&self) -> impl Iterator<Item = &OpResult> {
         let all = self.operations.iter();
         all.filter(|done| self.steady.is_none() || done.name != Kind::Event.name())
     }
@@ -447,6 +447,12 @@ impl RunResult {
             all.add(&operation.latency);
         }
         all
+    }
+
+    /// Returns the kind of operation with the highest p99.
+    pub(crate) fn slowest_kind(&self) -> Option<&OpResult> {
+        let kinds = self.operations.iter().filter(|done| done.count() > 0);
+        kinds.max_by_key(|done| done.latency.quantile_ns(0.99))
     }
 
     /// Returns the latency of one kind of operation, by its name.
@@ -505,6 +511,20 @@ impl RunResult {
     pub fn server_rss_bytes(&self) -> Option<u64> {
         let servers = self.servers.iter().map(|server| server.rss_bytes);
         (!self.servers.is_empty()).then(|| sum(servers))
+    }
+
+    /// Returns the saved run of the same load. If this run `is_alone`, a single saved run counts with any load.
+    pub(crate) fn counterpart<'a>(
+        &self,
+        saved: &'a [RunResult],
+        is_alone: bool,
+    ) -> Option<&'a RunResult> {
+        match saved {
+            [only] if is_alone => Some(only),
+            _ => saved
+                .iter()
+                .find(|old| old.workload.summary == self.workload.summary),
+        }
     }
 
     /// Appends a later run. Times and counts add up, and its seconds follow those of this run. Label, command and

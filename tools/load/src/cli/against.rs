@@ -102,7 +102,10 @@ impl Against {
                     break;
                 }
             };
-            let [p50, p99] = [0.5, 0.99].map(|share| time(run.latency().quantile_ns(share)));
+            let slowest = run.slowest_kind();
+            let [p50, p99] = [0.5, 0.99].map(|share| {
+                slowest.map_or("-".into(), |done| time(done.latency.quantile_ns(share)))
+            });
             let rate = Unit::PerSecond.format(run.rate_per_second());
             progress.step(
                 planned,

@@ -11,10 +11,11 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use super::against::Against;
 use super::clean::clean;
 use super::outputs::{RunOutputs, check_distinct};
-use super::require::Requirement;
+use super::require::{self, Requirement};
 use crate::connect::ConnectFlags;
 use crate::flags::{Failure, at_least, check_rate, duration, within};
 use crate::output::note;
+use crate::report::runs::failures;
 use crate::result::{ResultFile, RunResult};
 use crate::run::{self, RecordClock, RecordSpec, RunError, RunSpec};
 use crate::shape::{OPEN_IN_FLIGHT_MAX, RampSpec, Shape};
@@ -71,7 +72,8 @@ pub(super) struct LoadArguments {
     /// Returns exit code 0 even if operations failed. After an early end it is still 1.
     #[arg(long, help_heading = "Results")]
     allow_errors: bool,
-    /// Returns exit code 1 unless a bound is met, such as 'p99<2ms' or 'put:rate>=1000'. May be repeated.
+    /// Returns exit code 1 unless a bound is met, such as 'p99<2ms' or 'put:rate>=1000'. A factor, as in 'p99<1.2x',
+    /// is relative to --baseline or --against. May be repeated.
     #[arg(
         long,
         value_name = "BOUND",
@@ -271,6 +273,9 @@ impl LoadArguments {
     /// Reads the runs of `--baseline`.
     fn saved(&self) -> Result<Vec<RunResult>, Failure> {
         let Some(mut path) = self.baseline.clone() else {
+            if !self.against.is_given() && self.require.iter().any(|bound| bound.is_relative) {
+                return Err("a factor in --require needs --baseline or --against".into());
+            }
             return Ok(Vec::new());
         };
         if path.is_dir() {
@@ -316,22 +321,18 @@ impl LoadArguments {
     /// Delivers the runs, and returns the exit code.
     fn judge(&self, mut runs: Vec<RunResult>, saved: &[RunResult]) -> Result<ExitCode, Failure> {
         let mut unmet = Vec::new();
-        // Bounds do not apply to the cluster of `--against`.
-        let ours = runs[0].label.clone();
-        for run in runs.iter_mut().filter(|run| run.label == ours) {
-            let violations =
-                Vec::from_iter(self.require.iter().flat_map(|bound| bound.violations(run)));
-            run.notes.extend_from_slice(&violations);
-            unmet.extend(violations);
+        for (index, violation) in require::check(&self.require, &runs, saved) {
+            runs[index].notes.push(violation.clone());
+            unmet.push(violation);
         }
         let partial = runs.iter().find_map(|run| run.partial.clone());
-        let errors: u64 = runs.iter().map(RunResult::errors).sum();
+        let failed = failures(&runs);
         self.outputs.deliver_beside(runs, saved)?;
         if let Some(why) = partial {
             return Err(format!("partial result: {why}").into());
         }
-        if errors > 0 && !self.allow_errors {
-            return Err(format!("{errors} operations failed").into());
+        if let Some(failed) = failed.filter(|_| !self.allow_errors) {
+            return Err(failed.into());
         }
         if !unmet.is_empty() {
             return Err(unmet.join("; ").into());

@@ -11,7 +11,9 @@ use crate::elections::Elections;
 use crate::experiment::{Found, Outcome};
 use crate::failover::Failovers;
 use crate::flags::Failure;
-use crate::result::{ResultFile, parse, read_whole};
+use crate::report::pairs::distinct;
+use crate::report::runs::target;
+use crate::result::{ResultFile, RunResult, parse, read_whole};
 use crate::slow::Slowness;
 
 /// Command line of `kontiki-load report`.
@@ -21,7 +23,7 @@ pub(super) struct Arguments {
     /// Each is a file of --json, or a directory of --out.
     #[arg(required = true)]
     files: Vec<PathBuf>,
-    /// Adds all runs up, as if they had been one.
+    /// Adds all runs up, as if they had been one. They must have the same target.
     #[arg(long)]
     merge: bool,
     #[command(flatten)]
@@ -60,12 +62,26 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         return Err("the files contain no runs".into());
     }
     if arguments.merge {
+        check_same_target(&runs)?;
         for run in runs.split_off(1) {
             runs[0].append(&run);
         }
     }
     arguments.outputs.deliver(runs)?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Fails unless all runs have the same program, version, number of members, and side of a comparison.
+fn check_same_target(runs: &[RunResult]) -> Result<(), Failure> {
+    let sides = runs
+        .iter()
+        .filter_map(|run| Some(run.pairing.as_ref()?.side.clone()));
+    for names in [distinct(runs.iter().map(target)), distinct(sides)] {
+        if let [first, second, ..] = &names[..] {
+            return Err(format!("cannot merge runs of {first:?} with runs of {second:?}; omit --merge to compare them").into());
+        }
+    }
+    Ok(())
 }
 
 /// Returns the JSON file in a directory of `--out`, or any other path unchanged.

@@ -1,11 +1,12 @@
-//! Bounds of `--require`, such as `p99<2ms` or `put:rate>=1000`.
+//! Bounds of `--require`, such as `p99<2ms`, `put:rate>=1000` or `p99<1.2x`.
 
 use std::cmp::Ordering;
 use std::str::FromStr;
 
 use crate::flags::duration;
 use crate::report::Unit;
-use crate::result::{OpResult, RunResult};
+use crate::report::pairs::distinct;
+use crate::result::{COMPARISON_FAILED, OpResult, RunResult};
 use crate::workload::Kind;
 
 /// Bound of one figure.
@@ -18,6 +19,8 @@ pub(super) struct Requirement {
     wanted: Ordering,
     allows_equal: bool,
     bound: f64,
+    /// Whether `bound` is a factor of the figure of the baseline, or of the other cluster.
+    pub(super) is_relative: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -28,9 +31,78 @@ enum Figure {
     Count(fn(&OpResult) -> u64),
 }
 
+/// Returns the violations of all bounds, each with the index of its run. The cluster of `--against` has no bounds.
+pub(super) fn check(
+    bounds: &[Requirement],
+    runs: &[RunResult],
+    saved: &[RunResult],
+) -> Vec<(usize, String)> {
+    let is_ours = |run: &RunResult| run.label == runs[0].label;
+    let mut unmet = Vec::new();
+    for (index, run) in runs.iter().enumerate().filter(|(_, run)| is_ours(run)) {
+        let old = run.counterpart(saved, runs.len() == 1);
+        for bound in bounds
+            .iter()
+            .filter(|bound| !bound.is_relative || run.pairing.is_none())
+        {
+            unmet.extend(
+                bound
+                    .violations(run, old)
+                    .into_iter()
+                    .map(|why| (index, why)),
+            );
+        }
+    }
+    // Single pairs are too noisy for a bound, and their median would hide a stall.
+    for point in distinct(
+        runs.iter()
+            .filter_map(|run| Some(&run.pairing.as_ref()?.point)),
+    ) {
+        let is_here = |run: &&RunResult| {
+            run.pairing
+                .as_ref()
+                .is_some_and(|pairing| pairing.point == *point)
+        };
+        let [Some(ours), theirs] = [true, false].map(|side| {
+            let mut own = runs
+                .iter()
+                .filter(is_here)
+                .filter(|run| is_ours(run) == side);
+            let mut all = own.next()?.clone();
+            own.for_each(|run| all.append(run));
+            Some(all)
+        }) else {
+            continue;
+        };
+        for bound in bounds.iter().filter(|bound| bound.is_relative) {
+            let violations = bound.violations(&ours, theirs.as_ref()).into_iter();
+            unmet.extend(violations.map(|why| {
+                (
+                    0,
+                    format!("{COMPARISON_FAILED}: {why}, over all runs of {point}"),
+                )
+            }));
+        }
+    }
+    unmet
+}
+
+impl Figure {
+    /// Returns `None` for the latency of an operation that never succeeded.
+    fn of(self, run: &RunResult, done: &OpResult) -> Option<(f64, Unit)> {
+        Some(match self {
+            Figure::Count(of) => (of(done) as f64, Unit::Count),
+            Figure::Rate => (run.per_second(done.count()), Unit::PerSecond),
+            _ if done.count() == 0 => return None,
+            Figure::Mean => (done.latency.summary().mean_ns as f64, Unit::Nanoseconds),
+            Figure::Quantile(share) => (done.latency.quantile_ns(share) as f64, Unit::Nanoseconds),
+        })
+    }
+}
+
 impl Requirement {
     /// Describes each operation of the run that violates the bound. A figure that was not measured is a violation.
-    pub(super) fn violations(&self, run: &RunResult) -> Vec<String> {
+    fn violations(&self, run: &RunResult, reference: Option<&RunResult>) -> Vec<String> {
         let is_meant = |done: &&OpResult| self.kind.is_none_or(|kind| kind.name() == done.name);
         let meant: Vec<_> = run.operations.iter().filter(is_meant).collect();
         let unmet = |why: &str| format!("{} is not met: {why}", self.text);
@@ -38,20 +110,34 @@ impl Requirement {
             return vec![unmet("no such operation was measured")];
         }
         let violation = |done: &OpResult| {
-            let (value, unit) = match self.figure {
-                Figure::Count(of) => (of(done) as f64, Unit::Count),
-                Figure::Rate => (run.per_second(done.count()), Unit::PerSecond),
-                _ if done.count() == 0 => {
-                    return Some(unmet(&format!("no {} succeeded", done.name)));
-                }
-                Figure::Mean => (done.latency.summary().mean_ns as f64, Unit::Nanoseconds),
-                Figure::Quantile(share) => {
-                    (done.latency.quantile_ns(share) as f64, Unit::Nanoseconds)
+            let Some((value, unit)) = self.figure.of(run, done) else {
+                return Some(unmet(&format!("no {} succeeded", done.name)));
+            };
+            let other = reference.and_then(|other| {
+                self.figure.of(
+                    other,
+                    other
+                        .operations
+                        .iter()
+                        .find(|each| each.name == done.name)?,
+                )
+            });
+            let (bound, beside) = match (self.is_relative, other) {
+                (false, _) => (self.bound, String::new()),
+                (true, Some((other, _))) => (
+                    self.bound * other,
+                    format!(" against {}", unit.format(other)),
+                ),
+                (true, None) => {
+                    return Some(unmet(&format!(
+                        "there is no {} of this load to compare with",
+                        done.name
+                    )));
                 }
             };
-            let order = value.total_cmp(&self.bound);
+            let order = value.total_cmp(&bound);
             let is_met = order == self.wanted || (self.allows_equal && order.is_eq());
-            (!is_met).then(|| unmet(&format!("{} has {}", done.name, unit.format(value))))
+            (!is_met).then(|| unmet(&format!("{} has {}{beside}", done.name, unit.format(value))))
         };
         meant.into_iter().filter_map(violation).collect()
     }
@@ -72,7 +158,13 @@ impl FromStr for Requirement {
             "expected a percentile such as p99.9, or mean, max, rate, errors, misses or conflicts",
         )?;
         let value = right.strip_prefix('=').unwrap_or(right).replace(' ', "");
+        let factor = value.strip_suffix('x');
         let bound = match figure {
+            _ if let Some(factor) = factor => factor
+                .parse()
+                .ok()
+                .filter(|factor: &f64| factor.is_finite() && *factor > 0.0)
+                .ok_or_else(|| format!("{value:?} is not a factor such as 1.2x"))?,
             Figure::Quantile(_) | Figure::Mean => duration(&value)?.as_nanos() as f64,
             Figure::Rate | Figure::Count(_) => {
                 let number = value.trim_end_matches("/s").parse::<f64>().ok();
@@ -92,6 +184,7 @@ impl FromStr for Requirement {
             },
             allows_equal: right.starts_with('='),
             bound,
+            is_relative: factor.is_some(),
         })
     }
 }
@@ -137,7 +230,7 @@ mod tests {
         run.operations[1].add_error("Unavailable", "");
         let violations = |text: &str| {
             text.parse::<Requirement>()
-                .map(|bound| bound.violations(&run).len())
+                .map(|bound| bound.violations(&run, Some(&run)).len())
         };
         for met in [
             "put:p50<51ms",
@@ -145,6 +238,8 @@ mod tests {
             "put:rate>=100/s",
             "errors<=1",
             "misses<1",
+            "put:p99<1.1x",
+            "errors<=1x",
         ] {
             assert_eq!(violations(met), Ok(0), "{met}");
         }
@@ -154,6 +249,8 @@ mod tests {
             "put:rate>100",
             "p99<1s",
             "txn:errors<1",
+            "put:rate>1x",
+            "p50<2x",
             "errors<1",
         ] {
             assert_eq!(violations(unmet), Ok(1), "{unmet}");
@@ -164,6 +261,9 @@ mod tests {
             "p999<2ms",
             "pot:p99<2ms",
             "rate<nan",
+            "p99<x",
+            "p99<-1x",
+            "p99<infx",
             "rate><1",
             "<",
         ] {

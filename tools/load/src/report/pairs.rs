@@ -2,15 +2,16 @@
 //!
 //! Owns the compared figures, each with the median, the lowest and the highest ratio of the pairs. A pair with a
 //! missing or partial run, or without acknowledged operations, is left out and counted. Never divides medians, and
-//! never shows a mean of ratios: only the two runs of a pair had the same conditions.
+//! never shows a mean of ratios: only the two runs of a pair had the same conditions. A median hides a rare stall, so
+//! the maximum is that of all runs. A load with several operations has its latencies compared for each.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::chart::{RatioChart, RatioRow};
-use super::number::lacks_samples;
+use super::number::{SAMPLES_ABOVE_MIN, lacks_samples};
 use super::{Block, Cell, Chart, Table, Unit};
-use crate::result::{Better, Figure, RunResult, us_per};
+use crate::result::{Better, Figure, Latency, RunResult, Summary, us_per};
 use crate::workload::Kind;
 
 /// All figures at one point.
@@ -27,12 +28,43 @@ pub struct Comparison {
     pub rows: Vec<Row>,
     /// Pairs with a missing, partial or empty run.
     pub pairs_left_out: usize,
-    /// Fewest latencies in a compared run.
-    pub samples_min: u64,
+    /// Latencies of our side and of theirs.
+    pub sides: [Side; 2],
+    /// Name of the operation, if this is an item of `operations`.
+    pub operation: Option<String>,
+    /// Comparison of each operation; empty if the load has only one.
+    pub operations: Vec<Comparison>,
     /// Fewest latencies in the worst second of a compared run.
     pub worst_second_samples_min: u64,
     /// Measured time of each compared run.
     pub durations: Vec<Duration>,
+}
+
+/// Latencies of the compared runs of one side.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Side {
+    /// All runs as one.
+    pub pooled: Summary,
+    /// Each run, with the number of its pair.
+    pub runs: Vec<(u32, Summary)>,
+}
+
+impl Side {
+    fn of<'a>(runs: impl Iterator<Item = &'a RunResult>) -> Side {
+        let mut pooled = Latency::new();
+        let runs = Vec::from_iter(runs.map(|run| {
+            let latency = run.latency();
+            pooled.add(&latency);
+            (
+                run.pairing.as_ref().map_or(0, |pairing| pairing.pair),
+                latency.summary(),
+            )
+        }));
+        Side {
+            pooled: pooled.summary(),
+            runs,
+        }
+    }
 }
 
 /// Figure with its unit, and the ratios of the pairs in order.
@@ -44,12 +76,38 @@ impl Comparison {
         self.row(MEMORY).is_some()
     }
 
+    /// Returns the comparisons whose latencies are each of one operation.
+    pub(super) fn by_operation(&self) -> &[Comparison] {
+        match self.operations.is_empty() {
+            true => std::slice::from_ref(self),
+            false => &self.operations,
+        }
+    }
+
+    /// Puts the operation, if any, in front of `name`.
+    pub(super) fn qualified(&self, name: &str) -> String {
+        match &self.operation {
+            Some(operation) => format!("{operation}: {name}"),
+            None => name.to_owned(),
+        }
+    }
+
+    /// Returns the fewest samples behind a side's median of a quantile. Runs add up if each resolves the quantile.
+    pub(super) fn samples(&self, quantile: f64) -> u64 {
+        let runs = self.sides.iter().flat_map(|side| &side.runs);
+        let shortest = runs.map(|(_, run)| run.count).min().unwrap_or(0);
+        match shortest as f64 * (1.0 - quantile) < SAMPLES_ABOVE_MIN {
+            true => shortest,
+            false => self.sides[0].pooled.count.min(self.sides[1].pooled.count),
+        }
+    }
+
     /// Formats the median of one side, with a mark if it is a percentile of too few samples.
     pub(super) fn cell(&self, (figure, unit, _): &Row, median: f64) -> Cell {
         let (samples, quantile) = match figure.name.as_str() {
-            P50 => (self.samples_min, 0.5),
-            P99 | EVENT_P99 => (self.samples_min, 0.99),
-            P999 | P999_TO_P50 => (self.samples_min, 0.999),
+            P50 => (self.samples(0.5), 0.5),
+            P99 | EVENT_P99 => (self.samples(0.99), 0.99),
+            P999 | P999_TO_P50 => (self.samples(0.999), 0.999),
             WORST_P99 => (self.worst_second_samples_min, 0.99),
             _ => return unit.format(median).into(),
         };
@@ -57,7 +115,14 @@ impl Comparison {
     }
 
     pub(super) fn row(&self, name: &str) -> Option<&Row> {
-        self.rows.iter().find(|(figure, ..)| figure.name == name)
+        self.shown_rows().find(|(figure, ..)| figure.name == name)
+    }
+
+    /// Leaves out latencies that mix several operations. Only result files keep them, for existing scripts.
+    fn shown_rows(&self) -> impl Iterator<Item = &Row> {
+        self.rows.iter().filter(|(figure, ..)| {
+            self.operations.is_empty() || !LATENCIES.contains(&figure.name.as_str())
+        })
     }
 }
 
@@ -73,6 +138,8 @@ pub(super) const P50: &str = "latency p50";
 pub(super) const P99: &str = "latency p99";
 const P999: &str = "latency p99.9";
 const P999_TO_P50: &str = "latency p99.9 / p50";
+const MAX: &str = "latency max";
+const LATENCIES: [&str; 5] = [P50, P99, P999, P999_TO_P50, MAX];
 const WORST_P99: &str = "worst second: latency p99";
 const EVENT_P99: &str = "latency p99 of watch events";
 pub(super) const MEMORY: &str = "server memory";
@@ -97,7 +164,7 @@ const METRICS: [Metric; 20] = [
     (P50, Unit::Nanoseconds, |run| latency(run, 0.5)),
     (P99, Unit::Nanoseconds, |run| latency(run, 0.99)),
     (P999, Unit::Nanoseconds, |run| latency(run, 0.999)),
-    ("latency max", Unit::Nanoseconds, |run| latency(run, 1.0)),
+    (MAX, Unit::Nanoseconds, |run| latency(run, 1.0)),
     // Zero has no ratio, and would drop the pair with the worst stall.
     ("worst second: puts", Unit::PerSecond, |run| {
         Some(run.puts_of_worst_second()?.max(1) as f64)
@@ -147,7 +214,7 @@ const ALIASES: [(&str, &str, &str); 11] = [
     ("CPU of idle members", IDLE_CPU, "idle, "),
     ("puts per second", RATE, "put, "),
     ("put p99", P99, "put, "),
-    ("longest latency of a put", "latency max", "put, "),
+    ("longest latency of a put", MAX, "put, "),
     ("memory of idle, empty members", MEMORY, "idle, no client"),
     ("memory per idle watch stream", STREAM_MEMORY, "idle watches"),
     ("memory per further watch", "server memory per further idle watch", "idle watches"),
@@ -191,8 +258,15 @@ pub fn compare(runs: &[RunResult]) -> Vec<Comparison> {
 
 /// Returns the figures of all points, for a result file.
 pub fn figures(runs: &[RunResult]) -> Vec<Figure> {
-    let rows = compare(runs).into_iter().flat_map(|point| point.rows);
-    let mut figures: Vec<_> = rows.map(|(figure, ..)| figure).collect();
+    let mut figures = Vec::new();
+    for point in &compare(runs) {
+        for each in [point].into_iter().chain(&point.operations) {
+            figures.extend(each.rows.iter().map(|(figure, ..)| Figure {
+                name: each.qualified(&figure.name),
+                ..figure.clone()
+            }));
+        }
+    }
     for (alias, name, point) in ALIASES {
         let is_meant = |figure: &&Figure| figure.name == name && figure.point.starts_with(point);
         let meant: Vec<_> = figures.iter().filter(is_meant).cloned().collect();
@@ -205,9 +279,9 @@ pub fn figures(runs: &[RunResult]) -> Vec<Figure> {
 }
 
 pub(super) fn blocks(comparison: &Comparison) -> Vec<Block> {
-    let Comparison {
-        ours, theirs, rows, ..
-    } = comparison;
+    let Comparison { ours, theirs, .. } = comparison;
+    let all = [comparison].into_iter().chain(&comparison.operations);
+    let rows = Vec::from_iter(all.flat_map(|each| each.shown_rows().map(move |row| (each, row))));
     let mut blocks = Vec::new();
     if comparison.pairs_left_out > 0 {
         blocks.push(Block::Warning(format!(
@@ -221,19 +295,20 @@ pub(super) fn blocks(comparison: &Comparison) -> Vec<Block> {
     let runs = in_runs_of(comparison.durations.iter().copied());
     blocks.push(Block::Text(format!(
         "{ours} / {theirs}{runs}: medians of both sides; median, lowest and highest ratio of the pairs; ~ marks noise. \
+         A maximum is that of all runs. \
          Latency ratios are comparable only where both sides had the same rate or the same number in flight."
     )));
-    let table = Table::of(rows)
-        .name("figure", |(figure, ..)| figure.name.as_str())
-        .number(ours, |row| comparison.cell(row, row.0.ours))
-        .number(theirs, |row| comparison.cell(row, row.0.theirs))
-        .number("ratio", ratio)
-        .figure("lowest", Unit::Ratio, |(figure, ..)| figure.lowest)
-        .figure("highest", Unit::Ratio, |(figure, ..)| figure.highest)
-        .count("pairs", |(figure, ..)| figure.pairs as u64);
+    let table = Table::of(&rows)
+        .name("figure", |(each, row)| each.qualified(&row.0.name))
+        .number(ours, |(each, row)| each.cell(row, row.0.ours))
+        .number(theirs, |(each, row)| each.cell(row, row.0.theirs))
+        .number("ratio", |(_, row)| ratio(row))
+        .figure("lowest", Unit::Ratio, |(_, row)| row.0.lowest)
+        .figure("highest", Unit::Ratio, |(_, row)| row.0.highest)
+        .count("pairs", |(_, row)| row.0.pairs as u64);
     blocks.push(table.block());
-    let rows = rows.iter().map(|(figure, _, ratios)| RatioRow {
-        name: figure.name.clone(),
+    let rows = rows.iter().map(|(each, (figure, _, ratios))| RatioRow {
+        name: each.qualified(&figure.name),
         ratios: ratios.clone(),
         median: figure.value,
         better: figure.wanted,
@@ -309,15 +384,24 @@ fn compare_point(runs: &[RunResult], point: &str) -> Option<Comparison> {
         let (ours, theirs): (Vec<f64>, Vec<f64>) =
             values.filter(|(a, b)| *a > 0.0 && *b > 0.0).unzip();
         let ratios: Vec<f64> = ours.iter().zip(&theirs).map(|(a, b)| a / b).collect();
+        let highest = |values: &[f64]| values.iter().copied().reduce(f64::max);
+        let (ours, theirs, value) = match name {
+            MAX => (
+                highest(&ours)?,
+                highest(&theirs)?,
+                highest(&ours)? / highest(&theirs)?,
+            ),
+            _ => (median(&ours)?, median(&theirs)?, median(&ratios)?),
+        };
         let figure = Figure {
             name: name.to_owned(),
             point: point.to_owned(),
-            ours: median(&ours)?,
-            theirs: median(&theirs)?,
+            ours,
+            theirs,
             unit: unit.name().to_owned(),
-            value: median(&ratios)?,
+            value,
             lowest: ratios.iter().copied().reduce(f64::min)?,
-            highest: ratios.iter().copied().reduce(f64::max)?,
+            highest: highest(&ratios)?,
             pairs: ratios.len(),
             wanted: match unit == Unit::PerSecond || name == OPTIMUM {
                 true => Better::Higher,
@@ -328,6 +412,12 @@ fn compare_point(runs: &[RunResult], point: &str) -> Option<Comparison> {
     };
     let compared = || whole.iter().flat_map(|(a, b)| [*a, *b]);
     let worst_seconds = compared().filter_map(RunResult::latency_of_worst_second);
+    let names = distinct(
+        compared()
+            .flat_map(RunResult::counted)
+            .map(|done| done.name.as_str()),
+    );
+    let operations = names.iter().filter(|_| names.len() > 1);
     Some(Comparison {
         point: point.to_owned(),
         ours: ours.clone(),
@@ -337,9 +427,31 @@ fn compare_point(runs: &[RunResult], point: &str) -> Option<Comparison> {
         pairs_left_out: pairs.len() - whole.len(),
         worst_second_samples_min: worst_seconds.map(|each| each.count).min().unwrap_or(0),
         durations: compared().map(|run| run.duration).collect(),
-        samples_min: compared()
-            .map(|run| run.latency().count())
-            .min()
-            .unwrap_or(0),
+        sides: [
+            Side::of(whole.iter().map(|pair| pair.0)),
+            Side::of(whole.iter().map(|pair| pair.1)),
+        ],
+        operation: None,
+        operations: operations
+            .filter_map(|name| compare_operation(compared(), point, name))
+            .collect(),
     })
+}
+
+/// Compares the rate and the latency of one operation.
+fn compare_operation<'a>(
+    runs: impl Iterator<Item = &'a RunResult>,
+    point: &str,
+    name: &str,
+) -> Option<Comparison> {
+    let narrowed = runs.cloned().map(|mut run| {
+        run.operations.retain(|done| done.name == name);
+        run
+    });
+    let mut comparison = compare_point(&Vec::from_iter(narrowed), point)?;
+    comparison
+        .rows
+        .retain(|(figure, ..)| [RATE, P50, P99, P999, MAX].contains(&figure.name.as_str()));
+    comparison.operation = Some(name.to_owned());
+    Some(comparison)
 }

@@ -6,7 +6,9 @@
 mod curves;
 mod headline;
 mod members;
+mod pooled;
 mod saved;
+mod settings;
 mod steady;
 mod throughput;
 
@@ -19,6 +21,9 @@ use super::number::counted;
 use super::pairs::Comparison;
 use super::{Block, Chart, Columns, Facts, Report, Table, Unit, pairs};
 use crate::result::{CpuCost, Machine, OpResult, RampStep, RunResult, Summary, sum, us_per};
+
+pub(crate) use headline::failures;
+use settings::Settings;
 
 /// Limit of runs in one report.
 pub const RUNS_MAX: usize = 1_000;
@@ -46,6 +51,7 @@ pub fn report_beside(runs: &[RunResult], saved: &[RunResult]) -> Report {
     let mut opening = vec![headline::sentence(runs, &leading)];
     opening.extend(warnings(&shown));
     opening.extend(steady::warnings(&shown));
+    opening.extend(pooled::warnings(&comparisons));
     if left_out > 0 {
         opening.push(Block::Warning(format!(
             "{left_out} further runs are not shown"
@@ -59,6 +65,7 @@ pub fn report_beside(runs: &[RunResult], saved: &[RunResult]) -> Report {
     if comparisons.is_empty() {
         opening.extend(percentiles.drain(..percentiles.len().min(1)));
         opening.extend(throughput::of_runs(runs));
+        opening.extend(shown.different_settings());
         report.lead("", opening);
         report.lead("Operations", operations(&shown));
         report.lead("Compared with the baseline", saved::compare(&shown, saved));
@@ -71,11 +78,18 @@ pub fn report_beside(runs: &[RunResult], saved: &[RunResult]) -> Report {
         let mut charts = throughput::of_comparison(runs, &leading);
         opening.extend(charts.drain(..charts.len().min(2)));
         opening.extend(headline::table(&leading));
+        // With costs, one screen has no room for another table.
+        if !leading.iter().any(Comparison::has_costs) {
+            opening.extend(pooled::overview(&leading));
+        }
+        opening.extend(shown.different_settings());
         report.lead("", opening);
         report.push("Further loads", charts);
         for comparison in &comparisons {
             let heading = format!("Compared: {}", comparison.point);
-            report.push(heading, pairs::blocks(comparison));
+            let mut blocks = pairs::blocks(comparison);
+            blocks.extend(pooled::table(comparison));
+            report.push(heading, blocks);
         }
         report.push("Steady runs", steady::table(&shown));
         report.push("Operations", operations(&shown));
@@ -99,6 +113,10 @@ pub fn report_beside(runs: &[RunResult], saved: &[RunResult]) -> Report {
     );
     if let [run] = runs {
         report.push("Setup", vec![Block::Facts(facts(run))]);
+        report.push(
+            "Settings of the members",
+            Vec::from_iter(Settings::of(runs).list()),
+        );
     } else {
         report.push("Setup", vec![overview(&shown)]);
         report.push("Each run", details(&shown));
@@ -194,6 +212,15 @@ impl<'a> Shown<'a> {
         self.runs.len() == 1
     }
 
+    fn different_settings(&self) -> Option<Block> {
+        let side = |group| {
+            let runs = self.runs.iter().filter(|run| run.group == group);
+            (group, Settings::of(runs.map(|run| run.result)))
+        };
+        let groups = pairs::distinct(self.runs.iter().map(|run| run.group.as_str()));
+        settings::differences(&Vec::from_iter(groups.into_iter().map(side)))
+    }
+
     /// Returns the items of all runs, each beside its run.
     fn rows<I: IntoIterator>(&self, of: impl Fn(&'a RunResult) -> I) -> Vec<(&Run<'a>, I::Item)> {
         let items = |run: &Run<'a>| of(run.result).into_iter();
@@ -282,7 +309,7 @@ pub(crate) fn add_origin(facts: &mut Facts, on: &Machine, version: &str, argumen
     facts.add("command", command(arguments));
 }
 
-fn target(run: &RunResult) -> String {
+pub(crate) fn target(run: &RunResult) -> String {
     let target = &run.target;
     let members = match target.members {
         0 => String::new(),

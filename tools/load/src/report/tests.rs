@@ -127,8 +127,8 @@ fn one_run_as_text() {
     let expected = "\
 kontiki-load: put, 64 in flight, 256 B values
 
-The servers completed 750 operations per second for 4.0 s, with p50 5 ms and p99 9.90 ms, but 1 operation failed, the
-run was partial and p99 has too few samples.
+The servers completed 750 operations per second for 4.0 s, with p50 5 ms and p99 9.90 ms, but 1 operation failed
+(Unavailable: connection closed), the run was partial and p99 has too few samples.
 
 !! PARTIAL RESULT: the server went away. All figures are of the 4.0 s that ran.
 
@@ -162,7 +162,7 @@ command    kontiki-load put --in-flight 64
     assert_eq!(report.to_summary(), expected);
     assert_eq!(
         report.to_text(),
-        expected.replace("the\nrun", "the run") + setup
+        expected.replace("failed\n(", "failed (") + setup
     );
 }
 
@@ -242,7 +242,9 @@ fn sentences_are_honest() {
     marred[1].partial = Some("cut".to_owned());
     check(
         &marred,
-        &[", but 1,200 operations failed, 1 of 6 runs were partial and 1 pair had to be left out."],
+        &[
+            ", but 1,200 operations failed on kontiki (Unavailable: gone), 1 of 6 runs were partial and 1 pair had to be left out.",
+        ],
     );
     check(&marred[..2], &["There is no complete pair"]);
     check(&[sample("a", 1_000), sample("b", 2_000)], &["may be noise"]);
@@ -599,7 +601,7 @@ fn percentiles_of_few_samples_are_marked() {
         let page = runs::report(&runs).to_html();
         assert_eq!(
             page.contains("Too few samples for 2 of 2 p99 values."),
-            count < 5_000
+            3 * count < 5_000
         );
         let page = runs::report(&runs[..1]).to_html();
         assert_eq!(
@@ -607,17 +609,18 @@ fn percentiles_of_few_samples_are_marked() {
             (299..5_000).contains(&count)
         );
         let of_p99 = usize::from(count < 5_000);
+        let of_three_runs = usize::from(3 * count < 5_000);
         for (report, marks) in [
             (runs::report(&runs[..1]), marks),
             (runs::report_beside(&runs[..1], &runs[1..2]), marks + of_p99),
-            (runs::report(&runs), of_p99),
+            (runs::report(&runs), of_three_runs),
         ] {
             let text = report.to_summary().replace('\n', " ");
             assert_eq!(text.matches("ms*").count(), marks, "{text}");
             assert_eq!(text.matches(MARK_NOTE).count(), marks.min(1), "{text}");
             assert_eq!(
                 text.matches("p99 has too few samples").count(),
-                of_p99,
+                marks.min(1),
                 "{text}"
             );
         }

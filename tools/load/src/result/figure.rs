@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// One compared figure at one point.
+/// One compared figure at one point. For a maximum latency, the maxima of all runs and their ratio replace the medians.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Figure {
     pub name: String,

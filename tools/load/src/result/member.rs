@@ -1,5 +1,7 @@
 //! Part of a run that concerns one member: the requests that it got, and its own metrics.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::OpResult;
@@ -14,6 +16,9 @@ pub struct MemberResult {
     pub requests: OpResult,
     /// Readings of `/metrics`, in order.
     pub readings: Vec<Reading>,
+    /// Settings that its metrics showed at the start.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub settings: BTreeMap<String, String>,
 }
 
 /// Changes of a member's metrics since their previous read. A figure is missing after a restart.

@@ -290,6 +290,7 @@ fn run_told(
         role: member.role().to_owned(),
         requests: OpResult::new("requests"),
         readings: Vec::new(),
+        settings: BTreeMap::new(),
     }));
     result.workload = describe(&plan);
     compact::during(spec, &found, &mut result, |result| {
@@ -299,6 +300,9 @@ fn run_told(
     });
     if let Some(record) = record {
         record.finish()?;
+    }
+    if let Some(endpoint) = found.relay() {
+        result.notes.push(format!("{endpoint} passes requests on to another cluster, as during a migration: the figures are of both together"));
     }
     for why in found.down {
         result

@@ -2,6 +2,7 @@
 //!
 //! Each member has a thread, so that a member without a response delays neither the load nor the other reads.
 
+use std::collections::BTreeMap;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
@@ -41,6 +42,12 @@ pub(super) fn during(
         for (member, thread) in result.members.iter_mut().zip(threads) {
             let observed = thread.join().expect("reading metrics does not panic");
             member.readings = observed.readings;
+            member.settings = observed.settings;
+            if observed.has_restarted {
+                result
+                    .notes
+                    .push(format!("{} restarted during the run", member.name));
+            }
             if observed.has_changed_role {
                 MemberResult::CHANGED.clone_into(&mut member.role);
             }
@@ -51,7 +58,9 @@ pub(super) fn during(
 #[derive(Default)]
 struct Observed {
     readings: Vec<Reading>,
+    settings: BTreeMap<String, String>,
     has_changed_role: bool,
+    has_restarted: bool,
 }
 
 /// Reads the metrics each second from `begin` on, and once more when the sender of `end` is dropped.
@@ -61,7 +70,13 @@ fn observe(member: &Reached, access: &Access, begin: Instant, end: &Receiver<()>
         let waited = end.recv_timeout(due.saturating_duration_since(Instant::now()));
         due = Instant::now() + INTERVAL;
         // The next reading covers the time of a failed read.
-        if let Ok(page) = Metrics::read(&member.endpoint, access) {
+        if let Ok(page) = Metrics::read(&member.endpoint, access)
+            && !page.is_foreign_to(member.id())
+        {
+            match &previous {
+                Some((_, before)) => observed.has_restarted |= !is_same_process(before, &page),
+                None => observed.settings = page.settings(),
+            }
             let leads = page.sum("etcd_server_is_leader");
             observed.has_changed_role |= leads.is_some_and(|leads| (leads > 0.0) != member.leads());
             let current = (begin.elapsed().as_secs_f64(), page);
@@ -76,9 +91,16 @@ fn observe(member: &Reached, access: &Access, begin: Instant, end: &Receiver<()>
     }
 }
 
+fn is_same_process(before: &Metrics, after: &Metrics) -> bool {
+    before.sum("process_start_time_seconds") == after.sum("process_start_time_seconds")
+}
+
 /// Compares two pages, each with its time in seconds.
 fn reading((from, before): &(f64, Metrics), (until, after): &(f64, Metrics)) -> Reading {
-    let growth = |name| Some(after.sum(name)? - before.sum(name)?).filter(|growth| *growth >= 0.0);
+    let is_comparable = is_same_process(before, after);
+    let growth = |name| {
+        Some(after.sum(name)? - before.sum(name)?).filter(|growth| is_comparable && *growth >= 0.0)
+    };
     let is_long = until - from >= MEAN_SECONDS_MIN;
     let syncs = growth("etcd_disk_wal_fsync_duration_seconds_count")
         .filter(|count| is_long && *count > 0.0);
@@ -117,5 +139,8 @@ mod tests {
         assert_eq!(figures(2, 3), (Some(0.25), Some(5e8), Some(1)));
         assert_eq!(figures(3, 3), (Some(0.0), None, Some(0)));
         assert_eq!(figures(3, 1), (None, None, None));
+        // The counters of a new process may have passed those of the old one.
+        let restarted = Metrics(page(3).0 + "process_start_time_seconds 9\n");
+        assert_eq!(reading(&(1.0, page(2)), &(5.0, restarted)).cpu_share, None);
     }
 }

@@ -134,11 +134,25 @@ impl Survey {
                 reached.name.clone_from(&member.name);
             }
         }
+        if survey.relay().is_some() {
+            survey.target.members = 0;
+        }
         Ok(survey)
     }
 
-    /// Takes the program and its own version from the metrics, if the first endpoint serves them.
+    /// Returns an endpoint whose status comes from outside the cluster that it lists.
+    pub(super) fn relay(&self) -> Option<&Endpoint> {
+        let is_listed =
+            |id| self.listed.is_empty() || self.listed.iter().any(|member| member.id == id);
+        let relay = self.up.iter().find(|reached| !is_listed(reached.id()))?;
+        Some(&relay.endpoint)
+    }
+
+    /// Takes the program and its own version from the metrics, if the first endpoint serves them and the requests.
     pub(crate) fn identify(&mut self, access: &Access) {
+        if self.relay().is_some() {
+            return;
+        }
         let metrics = Metrics::read(&self.up[0].endpoint, access).ok();
         if let Some((program, version)) = metrics.as_ref().and_then(Metrics::program) {
             (self.target.program, self.target.version) = (program.to_owned(), version.to_owned());

@@ -6,6 +6,7 @@
 )]
 
 mod agree;
+mod comparisons;
 mod failures;
 mod history;
 mod output;

@@ -83,7 +83,7 @@ fn results_of_released_versions() {
 }
 
 /// Runs `kontiki-load` in the directory of the kept results, and returns its output.
-fn printed<const N: usize>(arguments: [&str; N]) -> String {
+pub(crate) fn printed<const N: usize>(arguments: [&str; N]) -> String {
     let output = Command::new(env!("CARGO_BIN_EXE_kontiki-load"))
         .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/results"))
         .args(arguments)
@@ -94,7 +94,7 @@ fn printed<const N: usize>(arguments: [&str; N]) -> String {
 }
 
 /// Returns whether one line has all these words.
-fn has_line(text: &str, words: &[&str]) -> bool {
+pub(crate) fn has_line(text: &str, words: &[&str]) -> bool {
     let has = |line: &str, word: &&str| line.split_whitespace().any(|own| own == *word);
     text.lines()
         .any(|line| words.iter().all(|word| has(line, word)))
@@ -115,6 +115,16 @@ fn comparisons_and_sweep_of_b8375633() {
     let sweep = check("sweep.json", &[&["present:", "1000", "1.07"]]);
     let advice = "kontiki timeouts set --heartbeat-interval 50 --election-timeout 500";
     assert!(sweep.contains(advice), "{sweep}");
+}
+
+/// Goal: the runs of two programs never become one result.
+#[test]
+fn merge_needs_one_target() {
+    let results = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/results");
+    for (file, code) in [("against.json", 1), ("rates.json", 0)] {
+        let status = run_unread(&["report", "--merge", &format!("{results}/{file}")]);
+        assert_eq!(status.code(), Some(code), "{file}");
+    }
 }
 
 /// Goal: the results of two rates and of a failover, as 8bc1c361 wrote them, give the same figures.

@@ -53,7 +53,12 @@ pub(super) fn percentiles_of_sides(runs: &[RunResult], point: &Comparison) -> Bl
         let mut all = Latency::new();
         for run in runs {
             if run.partial.is_none() && run.pairing.as_ref().is_some_and(is_meant) {
-                all.add(&run.latency());
+                all.add(
+                    &point
+                        .operation
+                        .as_ref()
+                        .map_or_else(|| run.latency(), |name| run.latency_of(name)),
+                );
             }
         }
         Line {
@@ -64,7 +69,7 @@ pub(super) fn percentiles_of_sides(runs: &[RunResult], point: &Comparison) -> Bl
         }
     };
     let sides = [&point.ours, &point.theirs].into_iter().enumerate();
-    percentile_chart(&point.point, sides.map(line).collect())
+    percentile_chart(&point.qualified(&point.point), sides.map(line).collect())
 }
 
 /// Draws the curve of a run beside that of a saved one.

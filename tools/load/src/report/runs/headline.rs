@@ -1,7 +1,7 @@
 //! Result of runs in one sentence, and the table of a comparison with one row for each point.
 //!
 //! Must never name a difference without saying that it is within the noise, and never hide errors or an early end. A
-//! range covers all points that have the figure, whichever side they favour.
+//! range covers all points and operations that have the figure, whichever side they favour.
 
 use crate::report::number::{counted, lacks_samples, listed, time};
 use crate::report::pairs::{self, Comparison, Row};
@@ -20,6 +20,8 @@ const SPOKEN: [(&str, &str); 7] = [
     (pairs::STREAM_MEMORY, "memory per watch stream"),
 ];
 const SPOKEN_MAX: usize = 3;
+/// Limit of an error message in the sentence.
+const MESSAGE_CHARACTERS_MAX: usize = 80;
 /// Misses and conflicts are in the sentence if more than one in this many operations of a kind has them.
 const RARE_ONE_IN: u64 = 20;
 
@@ -52,7 +54,15 @@ pub(super) fn table(comparisons: &[Comparison]) -> Vec<Block> {
     let Some(Comparison { ours, theirs, .. }) = comparisons.first() else {
         return Vec::new();
     };
-    let mut table = Table::of(comparisons).name("load", |each| each.point.as_str());
+    let rows = Vec::from_iter(
+        comparisons
+            .iter()
+            .flat_map(|each| [each].into_iter().chain(&each.operations)),
+    );
+    let mut table = Table::of(&rows).name("load", |each| match &each.operation {
+        Some(operation) => format!("- {operation}"),
+        None => each.point.clone(),
+    });
     let (columns, costs) = match comparisons.iter().any(Comparison::has_costs) {
         true => (
             &COLUMNS[..],
@@ -76,14 +86,9 @@ pub(super) fn table(comparisons: &[Comparison]) -> Vec<Block> {
     vec![table.block(), Block::Text(explanation)]
 }
 
-fn slowest_kind(run: &RunResult) -> Option<&OpResult> {
-    let kinds = run.operations.iter().filter(|done| done.count() > 0);
-    kinds.max_by_key(|done| done.latency.quantile_ns(0.99))
-}
-
 fn of_one(run: &RunResult) -> String {
     let kinds = run.operations.iter().filter(|done| done.count() > 0);
-    let Some(slowest) = slowest_kind(run) else {
+    let Some(slowest) = run.slowest_kind() else {
         return "No operation succeeded".to_owned();
     };
     let rate = Unit::Count.format(run.rate_per_second());
@@ -108,9 +113,17 @@ fn of_one(run: &RunResult) -> String {
 
 /// Names the runs with the lowest and the highest rate, and that with the highest p99. Each rate stands with its own p99.
 fn of_unpaired(runs: &[RunResult]) -> String {
-    let served = runs.iter().filter(|run| run.count() > 0);
-    let mut loads =
-        Vec::from_iter(served.map(|run| (run.rate_per_second(), run.latency().quantile_ns(0.99))));
+    let load = |run: &RunResult| {
+        Some((
+            run.rate_per_second(),
+            run.slowest_kind()?.latency.quantile_ns(0.99),
+        ))
+    };
+    let mut loads = Vec::from_iter(runs.iter().filter_map(load));
+    let of = match runs.iter().any(|run| run.operations.len() > 1) {
+        true => " of the slowest kind",
+        false => "",
+    };
     loads.sort_by(|a, b| a.0.total_cmp(&b.0));
     let Some(slowest) = loads.iter().max_by_key(|(_, p99_ns)| p99_ns) else {
         return "No operation succeeded".to_owned();
@@ -122,7 +135,7 @@ fn of_unpaired(runs: &[RunResult]) -> String {
         false => " (the runs are not paired, so a difference may be noise)",
     };
     format!(
-        "The p99 latency was {}{}{noise}",
+        "The p99 latency{of} was {}{}{noise}",
         listed(&pairs::distinct(named)),
         pairs::in_runs_of(runs.iter().map(|run| run.duration))
     )
@@ -136,12 +149,22 @@ fn of_pairs(first: &Comparison, comparisons: &[Comparison]) -> String {
             .iter()
             .filter(|each| each.closed_loop || *figure != pairs::RATE)
             .filter(|each| !each.has_costs() || *figure != pairs::P50);
-        let rows: Vec<&Row> = points.filter_map(|each| each.row(figure)).collect();
+        let rows: Vec<&Row> = match *figure {
+            pairs::P50 | pairs::P99 => points
+                .flat_map(Comparison::by_operation)
+                .filter_map(|each| each.row(figure))
+                .collect(),
+            _ => points.filter_map(|each| each.row(figure)).collect(),
+        };
         (!rows.is_empty()).then_some((*name, rows))
     });
     let figures: Vec<_> = figures.take(SPOKEN_MAX).collect();
     let mut rows = figures.iter().flat_map(|(_, rows)| rows);
     let single = rows.all(|(figure, ..)| figure.pairs == 1);
+    let cases = match comparisons.iter().all(|each| each.operations.is_empty()) {
+        true => "loads",
+        false => "rows",
+    };
     let (mut differences, mut noise) = (Vec::new(), Vec::new());
     for (name, rows) in &figures {
         let is_noise = |(figure, _, ratios): &&&Row| figure.wanted.verdict(ratios).is_none();
@@ -152,7 +175,7 @@ fn of_pairs(first: &Comparison, comparisons: &[Comparison]) -> String {
             _ if single || noisy == 0 => differences.push(difference),
             _ if noisy == rows.len() => noise.push((*name).to_owned()),
             _ => differences.push(format!(
-                "{difference} (within the noise at {noisy} of {} loads)",
+                "{difference} (within the noise at {noisy} of {} {cases})",
                 rows.len()
             )),
         }
@@ -173,7 +196,6 @@ fn of_pairs(first: &Comparison, comparisons: &[Comparison]) -> String {
 
 /// Returns the reasons to doubt the figures.
 fn doubts(runs: &[RunResult], comparisons: &[Comparison]) -> Vec<String> {
-    let errors = sum(runs.iter().map(RunResult::errors));
     let partial = runs.iter().filter(|run| run.partial.is_some()).count();
     let left_out: usize = comparisons.iter().map(|each| each.pairs_left_out).sum();
     let kinds = || runs.iter().flat_map(|run| &run.operations);
@@ -188,13 +210,19 @@ fn doubts(runs: &[RunResult], comparisons: &[Comparison]) -> Vec<String> {
             .max()
     }));
     let noted = runs.iter().any(|run| !run.notes.is_empty());
-    let samples = |run| match runs.len() {
-        1 => slowest_kind(run).map_or(0, |done| done.latency.count()),
-        _ => run.latency().count(),
+    let is_short = match comparisons {
+        [] => runs
+            .iter()
+            .filter_map(RunResult::slowest_kind)
+            .any(|done| lacks_samples(done.latency.count(), 0.99)),
+        _ => comparisons
+            .iter()
+            .flat_map(Comparison::by_operation)
+            .any(|each| lacks_samples(each.samples(0.99), 0.99)),
     };
-    let is_short = runs.iter().any(|run| lacks_samples(samples(run), 0.99));
     let doubts = [
-        (errors > 0).then(|| format!("{} failed", counted(errors, "operation"))),
+        failures(runs),
+        super::pooled::doubt(comparisons),
         frequent(|done| done.misses, "found no key"),
         frequent(|done| done.conflicts, "had a conflict"),
         (changes > 0).then(|| format!("the cluster had {}", counted(changes, "leader change"))),
@@ -207,6 +235,39 @@ fn doubts(runs: &[RunResult], comparisons: &[Comparison]) -> Vec<String> {
         is_short.then(|| "p99 has too few samples".to_owned()),
     ];
     doubts.into_iter().flatten().collect()
+}
+
+/// Counts the failed operations of each side, and names its most frequent error; `None` without any.
+pub(crate) fn failures(runs: &[RunResult]) -> Option<String> {
+    let labels = pairs::distinct(runs.iter().map(|run| &run.label));
+    let of_side = |label: &&String| {
+        let errors = || {
+            runs.iter()
+                .filter(|run| run.label == **label)
+                .flat_map(RunResult::each_error)
+        };
+        let count_of = |code: &&str| {
+            sum(errors()
+                .filter(|error| error.1 == *code)
+                .map(|error| error.2.count))
+        };
+        let codes = pairs::distinct(errors().map(|(_, code, _)| code));
+        let mostly = if codes.len() > 1 { "most often " } else { "" };
+        let code = codes.into_iter().max_by_key(count_of)?;
+        let message = &errors().find(|error| error.1 == code)?.2.first;
+        let count = counted(sum(errors().map(|error| error.2.count)), "operation");
+        let side = if labels.len() > 1 {
+            format!(" on {label}")
+        } else {
+            String::new()
+        };
+        Some(
+            format!("{count} failed{side} ({mostly}{code}: {message:.MESSAGE_CHARACTERS_MAX$})")
+                .replace(char::is_control, " "),
+        )
+    };
+    let sides = Vec::from_iter(labels.iter().filter_map(of_side));
+    (!sides.is_empty()).then(|| listed(&sides))
 }
 
 /// Formats the lowest and the highest value, or one if they read the same; `None` without values.

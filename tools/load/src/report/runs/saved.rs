@@ -1,5 +1,6 @@
 //! Comparison of new runs with saved ones, for `--baseline`.
 
+use super::settings::{Settings, differences};
 use super::{Run, Shown, curves, stamp, target};
 use crate::report::number::lacks_samples;
 use crate::report::{Block, Cell, Unit};
@@ -26,17 +27,14 @@ pub(super) fn compare(shown: &Shown<'_>, saved: &[RunResult]) -> Vec<Block> {
     };
     let (mut blocks, mut rows) = (Vec::new(), Vec::new());
     for run in &shown.runs {
-        let same = saved
-            .iter()
-            .find(|old| old.workload.summary == run.result.workload.summary);
-        let Some(old) = same.or((shown.single() && saved.len() == 1).then_some(first)) else {
+        let Some(old) = run.result.counterpart(saved, shown.single()) else {
             blocks.push(Block::Warning(format!(
                 "{}: the baseline has no run of this load",
                 run.name
             )));
             continue;
         };
-        if same.is_none() {
+        if old.workload.summary != run.result.workload.summary {
             blocks.push(Block::Warning(format!(
                 "the baseline had another load: {}",
                 old.workload.summary
@@ -77,6 +75,11 @@ pub(super) fn compare(shown: &Shown<'_>, saved: &[RunResult]) -> Vec<Block> {
         )),
         false => table.block(),
     });
+    let present = Settings::of(shown.runs.iter().map(|run| run.result));
+    blocks.extend(differences(&[
+        ("now", present),
+        ("baseline", Settings::of(saved)),
+    ]));
     blocks.push(Block::Text(format!(
         "Saved {}, of {}. A change between single runs may be noise.",
         stamp(first.started),

@@ -20,7 +20,10 @@ struct Series<'a> {
 
 /// Returns the percentile curves at the middle load of the first series, and then one chart for each series.
 pub(super) fn of_comparison(runs: &[RunResult], comparisons: &[Comparison]) -> Vec<Block> {
-    let all = series(comparisons);
+    let operations = || comparisons.iter().flat_map(Comparison::by_operation);
+    let of_operation = |name| series(operations().filter(move |each| &each.operation == name));
+    let names = distinct(operations().map(|each| &each.operation));
+    let all = Vec::from_iter(names.into_iter().flat_map(of_operation));
     let middle = all
         .first()
         .map(|first| first.points[first.points.len() / 2]);
@@ -30,7 +33,7 @@ pub(super) fn of_comparison(runs: &[RunResult], comparisons: &[Comparison]) -> V
             let load = |point: &&Comparison| {
                 let [rate, p50, p99] =
                     [pairs::RATE, pairs::P50, pairs::P99].map(|name| point.row(name).map(of));
-                Some((rate?, [p50?, p99?], point.samples_min))
+                Some((rate?, [p50?, p99?], point.samples(0.99)))
             };
             points.iter().filter_map(load).collect()
         };
@@ -39,7 +42,7 @@ pub(super) fn of_comparison(runs: &[RunResult], comparisons: &[Comparison]) -> V
             (points[0].theirs.as_str(), side(|row| row.0.theirs)),
         ];
         Block::Chart(Chart::Line(chart(
-            format!("Latency over throughput: {title}"),
+            format!("Latency over throughput: {}", points[0].qualified(&title)),
             sides,
         )))
     });
@@ -78,7 +81,10 @@ fn loads(run: &RunResult) -> Vec<Load> {
         .map(|step| (step.achieved_per_second, *step.latency.summary()))
         .collect();
     if loads.is_empty() && run.partial.is_none() {
-        loads.push((run.rate_per_second(), run.latency().summary()));
+        loads.extend(
+            run.slowest_kind()
+                .map(|done| (run.rate_per_second(), done.latency.summary())),
+        );
     }
     let served = loads.into_iter().filter(|(_, all)| all.count > 0);
     served
@@ -110,10 +116,8 @@ fn chart<'a>(title: String, sides: impl IntoIterator<Item = (&'a str, Vec<Load>)
 
 /// Groups the closed loops by operation and connections. Without any, returns the first point with latencies, and
 /// the other rates of its workload.
-fn series(comparisons: &[Comparison]) -> Vec<Series<'_>> {
-    let served = comparisons
-        .iter()
-        .filter(|point| point.row(pairs::P99).is_some());
+fn series<'a>(comparisons: impl Iterator<Item = &'a Comparison> + Clone) -> Vec<Series<'a>> {
+    let served = comparisons.filter(|point| point.row(pairs::P99).is_some());
     let mut loops: Vec<_> = served
         .clone()
         .filter_map(|point| Some((closed_loop(&point.point)?, point)))

@@ -1,6 +1,10 @@
 //! Lists of rates, bounds, and saved runs.
 
+use std::io::{BufRead as _, BufReader};
+use std::process::Stdio;
+
 use super::{Cluster, contains, exits};
+use crate::output::has_line;
 
 /// Goal: each rate is a run, is compared with the saved run of the same rate, and must meet the bounds.
 #[test]
@@ -41,6 +45,7 @@ fn errors_come_before_the_load() {
         ("--hlog m1", "cannot write m1"),
         ("--baseline missing.json", "missing.json"),
         ("--rate 10,20 --ramp", "a single --rate"),
+        ("--require p99<2x", "needs --baseline or --against"),
         ("--rate 10,0", "above zero"),
         (&both, "different clusters"),
     ] {
@@ -150,4 +155,57 @@ fn two_running_clusters() {
     load.arg(&theirs.variables[0].1)
         .env("AGAINST_CACERT", &theirs.variables[1].1);
     contains(&exits(1, &mut load), "user name is empty");
+}
+
+/// Goal: a bound may be relative to a saved run or to another cluster. Both comparisons show the settings that differ,
+/// and a result has neither passwords nor paths of the members.
+#[test]
+fn relative_bounds_and_settings() {
+    let flags = [
+        "--max-txn-ops=77",
+        "--discovery-password=s3cret",
+        "--shard-prefixes=/s3cret/",
+    ];
+    let (ours, theirs) = (Cluster::start(1), Cluster::start_with(1, false, &flags));
+    theirs.measure("put --total 10");
+    assert!(!theirs.read("result.json").contains("s3cret"));
+    let saved = theirs.members.home().join("result.json");
+    for other in [
+        format!("--baseline {}", saved.display()),
+        format!("--pairs 2 --against {}", theirs.variables[0].1),
+    ] {
+        let line = format!("put --total 10 --verbose {other} --require");
+        let (_, text) = ours.measure(&format!("{line} p99<1e6x,rate>1e-6x"));
+        assert!(has_line(&text, &["--max-txn-ops", "128", "77"]), "{text}");
+        assert!(
+            has_line(&text, &["--shard-prefixes", "unset", "set"]),
+            "{text}"
+        );
+        assert!(text.matches("--max-request-bytes").count() <= 1, "{text}");
+        let text = exits(1, &mut ours.load(&format!("{line} p99<1e-6x")));
+        contains(&text, "p99<1e-6x is not met: put has ");
+    }
+}
+
+/// Goal: while the source of a migration serves the requests, a result has neither the name nor the metrics of the copy.
+#[test]
+fn copy_of_a_migration() {
+    let source = Cluster::start(1);
+    let url = format!("http://{}", source.variables[0].1);
+    let copy = Cluster::start_with(1, false, &[&format!("--migrate-from={url}")]);
+    let mut start = copy.kontiki(&format!("migrate start --from {url}"));
+    let mut copier = start
+        .stderr(Stdio::piped())
+        .spawn()
+        .expect("the program runs");
+    let mut lines = BufReader::new(copier.stderr.take().expect("a pipe")).lines();
+    let has_begun = lines.any(|line| line.expect("text").contains("Following from"));
+    copier.kill().and_then(|()| copier.wait()).expect("a child");
+    assert!(has_begun);
+    let (run, text) = copy.measure("put --total 10");
+    assert_eq!(
+        (run.target.program.as_str(), run.members[0].readings.len()),
+        ("", 0)
+    );
+    contains(&text, "passes requests on to another cluster");
 }
