@@ -155,7 +155,7 @@ impl<'a> Moment<'a> {
                 .find(|leadership| !self.timeline.covers(leadership.leader, self.at_us))
                 .map(|leadership| Cause::Peer.at(leadership.leader)),
         };
-        self.stopped(own)
+        self.paused(own)
             .or_else(in_shard)
             // The connection may be on any core.
             .or_else(|| self.core(own, |stall| stall.cause.stops_core()))
@@ -194,8 +194,9 @@ impl<'a> Moment<'a> {
             let mut waits = self.all(leader, shard, Cause::Peer);
             self.for_peer(leader, waits.find(|wait| wait.peer == Some(own))?)
         };
-        self.election(own, shard)
-            .or_else(|| self.stopped(leader))
+        self.stopped(own, shard)
+            .or_else(|| self.election(own, shard))
+            .or_else(|| self.stopped(leader, shard))
             .or_else(|| self.election(leader, shard))
             .or_else(|| self.job(leader, shard))
             .or_else(|| self.job(own, shard))
@@ -203,13 +204,14 @@ impl<'a> Moment<'a> {
             .or_else(|| self.commit(leader, shard))
             .or_else(|| self.majority(leadership))
             .or_else(own_link)
-            .or_else(|| self.busy(leader))
+            .or_else(|| self.busy(leader, shard))
     }
 
     /// An election after a pause of the leader counts as that pause.
     fn election(&self, id: Id, shard: u32) -> Option<Blame> {
         let former = self.all(id, shard, Cause::Election).next()?.peer?;
-        self.stopped(former).or(Some(Cause::Election.at(former)))
+        self.stopped(former, shard)
+            .or(Some(Cause::Election.at(former)))
     }
 
     fn job(&self, id: Id, shard: u32) -> Option<Blame> {
@@ -255,24 +257,35 @@ impl<'a> Moment<'a> {
             true => Cause::Peer.at(peer),
             false => return Some(Cause::Peer.at(peer)),
         };
-        self.stopped(peer)
+        self.stopped(peer, shard)
             .or_else(disk)
             .or_else(|| self.job(peer, shard))
-            .or_else(|| self.busy(peer))
-            .or_else(|| self.busy(id))
+            .or_else(|| self.busy(peer, shard))
+            .or_else(|| self.busy(id, shard))
             .or(Some(otherwise))
     }
 
-    /// Returns the reason why a core with a shard serves no request.
-    pub(crate) fn stopped(&self, id: Id) -> Option<Blame> {
+    /// A pause counts for the whole member, because an idle core does not notice it.
+    fn paused(&self, id: Id) -> Option<Blame> {
         self.core(id, |stall| {
-            stall.cause.stops_core() && stall.shard.is_some()
+            stall.cause == Cause::Pause && stall.shard.is_some()
         })
     }
 
-    fn busy(&self, id: Id) -> Option<Blame> {
+    /// Returns the reason why the core of a shard serves no request.
+    pub(crate) fn stopped(&self, id: Id, shard: u32) -> Option<Blame> {
+        self.core_of(id, shard, Cause::stops_core)
+            .or_else(|| self.paused(id))
+    }
+
+    fn busy(&self, id: Id, shard: u32) -> Option<Blame> {
+        self.core_of(id, shard, |cause| cause == Cause::Busy)
+    }
+
+    fn core_of(&self, id: Id, shard: u32, is_wanted: fn(Cause) -> bool) -> Option<Blame> {
+        let member = self.timeline.members.get(&id)?;
         self.core(id, |stall| {
-            stall.cause == Cause::Busy && stall.shard.is_some()
+            is_wanted(stall.cause) && member.is_on_core_of(stall, shard)
         })
     }
 

@@ -14,17 +14,17 @@ pub enum Cause {
     LongTurn,
     /// A core was never idle.
     Busy,
-    /// Job that shares the core with requests. It gets the blame for a long turn or a busy core.
+    /// The shard wrote a checkpoint. That gets the blame only for a long turn or a busy core.
     Checkpoint,
-    /// The same for freeing memory.
+    /// The shard freed compacted versions. That gets the blame only for a long turn or a busy core.
     Compaction,
-    /// The same for a read of many keys.
+    /// A read took several turns. That gets the blame only for a long turn or a busy core.
     LargeRead,
     /// A deletion or a revocation took several turns, and later writes waited.
     LargeDeletion,
-    /// The same for any other write.
+    /// Another write took several turns, and later writes waited.
     LargeWrite,
-    /// The log had entries that were not applied.
+    /// A follower needed several turns to apply one entry.
     Apply,
     /// The log had entries that were not durable.
     Disk,
@@ -32,7 +32,7 @@ pub enum Cause {
     Commit,
     /// A peer's response was outstanding.
     Peer,
-    /// The same for long, while neither member had another stall.
+    /// A peer's response was outstanding for long, while neither member had another stall.
     Link,
     /// The shard had no leader that serves.
     Election,
@@ -53,7 +53,8 @@ impl Cause {
         matches!(self, Cause::Pause | Cause::Cpu | Cause::LongTurn)
     }
 
-    /// Returns whether many requests go through this wait side by side. A series of short waits then delays none for long.
+    /// Returns whether a request passes only a few waits of such a series. Its delay then depends on the longest wait,
+    /// and not on the length of the series.
     pub(crate) fn is_pipelined(self) -> bool {
         matches!(self, Cause::Disk | Cause::Commit | Cause::Peer)
     }

@@ -22,6 +22,9 @@ pub(crate) const SECOND_US: i64 = 1_000_000;
 pub struct Recording {
     pub id: Id,
     pub name: String,
+    /// Number of cores. A shard runs on the core of its number modulo this.
+    #[serde(default)]
+    pub cores: u32,
     /// Beginning of the recorded span.
     pub since_us: i64,
     /// End of that span: the time at which the member made the document.

@@ -138,7 +138,7 @@ impl Timeline {
             span: stall.span,
         };
         let stopped = dominant(stall.span, |at_us| {
-            Moment::new(self, &request, at_us).stopped(id)
+            Moment::new(self, &request, at_us).stopped(id, stall.shard?)
         });
         !matches!(stall.cause, Cause::Pause | Cause::Cpu)
             && stopped

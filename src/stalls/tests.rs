@@ -138,6 +138,45 @@ fn does_not_guess() {
     check_in(&[2, 3], Class::Write, 1, &[(3, Election, 1, 0, 100)], "an election after the leader 1");
 }
 
+/// Goal: a stall of another shard at the leader counts only if both shards share a core, or if it is a pause.
+#[test]
+fn other_shards() {
+    for (cause, shard, counts) in [
+        (Cpu, 1, false),
+        (LongTurn, 1, false),
+        (Busy, 1, false),
+        (Pause, 1, true),
+        (Cpu, 2, true),
+        (Busy, 2, true),
+    ] {
+        let (mut timeline, span) = (timeline(&[2, 3], &[], &[]), span(0, 100));
+        let stalls = vec![Stall {
+            shard: Some(shard),
+            ..Stall::new(cause, span)
+        }];
+        timeline.add(
+            Recording {
+                id: Id(1),
+                cores: 2,
+                now_us: span.end_us,
+                stalls,
+                ..Recording::default()
+            },
+            0,
+        );
+        let request = Request {
+            member: Some(Id(3)),
+            shard: Some(0),
+            class: Class::Write,
+            span,
+        };
+        assert_eq!(
+            timeline.blame_at(&request, 50_000),
+            counts.then(|| cause.at(Id(1)))
+        );
+    }
+}
+
 /// Goal: the summary weighs calls by their counts up to one percent, and the list of stalls has no consequences.
 #[test]
 fn summarises() {

@@ -15,6 +15,7 @@ pub struct Timeline {
 #[derive(Debug, Default)]
 pub(crate) struct Member {
     name: String,
+    cores: u32,
     recorded: Vec<Span>,
     /// In the order of time.
     leaders: Vec<Leadership>,
@@ -44,7 +45,7 @@ impl Timeline {
         let end_us = shifted(recording.now_us);
         let begin_us = shifted(recording.since_us).max(end_us - SECONDS_MAX as i64 * SECOND_US);
         let recorded = Span { begin_us, end_us };
-        member.name = recording.name;
+        (member.name, member.cores) = (recording.name, recording.cores);
         member.recorded.push(recorded);
         for mut change in recording.leaders {
             change.at_us = shifted(change.at_us);
@@ -92,6 +93,12 @@ impl Timeline {
 }
 
 impl Member {
+    /// Returns whether a stall is one of the core that runs `shard`.
+    pub(crate) fn is_on_core_of(&self, stall: &Stall, shard: u32) -> bool {
+        let core = |shard: u32| shard.checked_rem(self.cores);
+        stall.shard.is_some_and(|own| core(own) == core(shard))
+    }
+
     /// Returns the last leader of each shard that this member knew at that time.
     pub(crate) fn leaders_at(&self, at_us: i64) -> impl Iterator<Item = Leadership> + use<> {
         let before = self

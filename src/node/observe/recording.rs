@@ -71,6 +71,7 @@ impl Metrics {
         Recording {
             id: kept.id,
             name: kept.name.clone(),
+            cores: self.cores().count() as u32,
             ..kept
                 .retained
                 .recording(stalls::micros(Clock::new().now()), seconds)
