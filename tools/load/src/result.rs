@@ -5,11 +5,13 @@
 //! files. Only the functions that read or write a file block.
 
 mod figure;
+mod host;
 mod latency;
 pub(crate) mod machine;
 mod member;
 mod optimum;
 mod steady;
+mod tail;
 mod watch_memory;
 
 use std::collections::BTreeMap;
@@ -25,11 +27,14 @@ use thiserror::Error;
 use crate::workload::Kind;
 
 pub use figure::{Better, Figure};
+pub(crate) use host::busy_warning;
+pub use host::{Host, Stalled};
 pub use latency::{LATENCY_NS_MAX, Latency, LatencyParts, Packed, PackedError, Summary};
 pub use machine::Machine;
 pub use member::{MemberResult, Reading};
 pub use optimum::Optimum;
 pub use steady::{CHECKPOINTS_MIN, Steady};
+pub use tail::{Reason, SPIKES_MAX, Spike, Tail, TailShare};
 pub use watch_memory::WatchMemory;
 
 /// Version of the file format. A file of a later version is refused.
@@ -94,6 +99,11 @@ pub struct RunResult {
     pub servers: Vec<ServerCost>,
     /// CPU time of the generator over the measured part.
     pub generator: CpuCost,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<Host>,
+    /// `None` for servers that this program has started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tail: Option<Tail>,
     /// Steps of a ramp; empty for other shapes.
     #[serde(default)]
     pub steps: Vec<RampStep>,
@@ -381,6 +391,8 @@ impl RunResult {
             p99_max_ns: None,
             servers: Vec::new(),
             generator: CpuCost::default(),
+            host: None,
+            tail: None,
             steps: Vec::new(),
             pairing: None,
             optimum: None,
@@ -560,6 +572,10 @@ impl RunResult {
         }
         member::append(&mut self.members, &next.members, f64::from(offset));
         self.generator = self.generator.plus(next.generator);
+        self.host = self.host.zip(next.host).map(|(own, next)| own.plus(next));
+        if let Some(tail) = &mut self.tail {
+            tail.append(next.tail.as_ref(), f64::from(offset));
+        }
         let both = self.steady.as_ref().zip(next.steady.as_ref());
         self.steady = both.map(|(own, next)| own.plus(next));
         self.steps.extend(next.steps.iter().cloned());

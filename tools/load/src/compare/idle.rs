@@ -66,7 +66,7 @@ impl Fresh<'_> {
         self.sleep(self.side.spec.idle_duration, || watched.look())
             .await;
         result.duration = begin.elapsed();
-        watched.finish(&mut result);
+        watched.finish(&mut result, None);
         if self.side.stop.load(Ordering::Relaxed) {
             result.end_early("interrupted");
         }

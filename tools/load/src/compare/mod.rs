@@ -27,7 +27,7 @@ use crate::flags::{Failure, at_least, duration, within};
 use crate::output::note;
 use crate::progress::Progress;
 use crate::report::pairs::median;
-use crate::result::{Pairing, RunResult};
+use crate::result::{Pairing, RunResult, busy_warning};
 use crate::run::RunError;
 
 use point::{
@@ -38,8 +38,6 @@ use side::{OTHERS_DETAIL, Side};
 use steady::SteadyFlags;
 
 const PAIRS_MAX: u32 = 1_000;
-/// Highest CPU usage of other processes in an undisturbed run, in percent of all CPUs.
-const OTHERS_PERCENT_MAX: f64 = 10.0;
 /// Index of the side whose figures are the divisor.
 const THEIRS: usize = 1;
 
@@ -378,18 +376,8 @@ fn highest_rate(side: &Side<'_>, closed: &Point) -> Result<f64, CompareError> {
 /// Adds one note with the number of disturbed runs.
 fn note_others(runs: &mut [RunResult]) {
     let share = |run: &RunResult| run.target.details.get(OTHERS_DETAIL)?.parse::<f64>().ok();
-    let shares: Vec<f64> = runs.iter().filter_map(share).collect();
-    let disturbed = shares
-        .iter()
-        .filter(|share| **share > OTHERS_PERCENT_MAX)
-        .count();
-    let highest = shares.iter().copied().fold(0.0, f64::max);
-    let all = runs.len();
-    if let Some(first) = runs.first_mut().filter(|_| disturbed > 0) {
-        first.notes.push(format!(
-            "in {disturbed} of {all} runs other processes used more than {OTHERS_PERCENT_MAX} % of the CPUs, up to {highest:.0} %: \
-             the figures of these runs are unreliable",
-        ));
+    if let Some(warning) = busy_warning(&Vec::from_iter(runs.iter().map(share))) {
+        runs[0].notes.push(warning);
     }
 }
 

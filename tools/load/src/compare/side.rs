@@ -12,6 +12,7 @@ use super::optimum::Samples;
 use super::point::Point;
 use super::{CompareError, Spec, baseline, judge};
 use crate::cluster::{Cluster, ClusterOptions, Placement};
+use crate::measure::machine_cpus;
 use crate::result::{Pairing, RunResult};
 use crate::run::{self, RunSpec};
 use crate::workload::{KEY_BYTES, Kind};
@@ -218,7 +219,7 @@ impl Shares {
     }
 
     fn share(&self, later: &Shares, time: Duration) -> f64 {
-        let cpus = std::fs::read_to_string("/proc/stat").map_or(1, |stat| count_cpus(&stat));
+        let cpus = machine_cpus();
         let whole = later.at.saturating_duration_since(self.at).as_secs_f64() * cpus as f64;
         if whole > 0.0 {
             time.as_secs_f64() / whole
@@ -228,17 +229,6 @@ impl Shares {
     }
 }
 
-/// Returns the number of CPUs of the machine, including those that this process may not use.
-fn count_cpus(stat: &str) -> usize {
-    let single = |line: &&str| {
-        let digits = line
-            .strip_prefix("cpu")
-            .and_then(|rest| rest.split_whitespace().next());
-        digits.is_some_and(|digits| line.starts_with(&format!("cpu{digits}")))
-    };
-    stat.lines().filter(single).count().max(1)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -246,11 +236,6 @@ mod tests {
     /// Goal: the share of others is what the machine did beside those known, over all CPUs.
     #[test]
     fn share_of_others() {
-        assert_eq!(
-            count_cpus("cpu  1 2 3\ncpu0 1 2 3\ncpu1 1 2 3\nintr 5\n"),
-            2
-        );
-        assert_eq!(count_cpus(""), 1);
         let start = Instant::now();
         let before = Shares {
             at: start,
@@ -268,7 +253,7 @@ mod tests {
             },
             known: Duration::from_secs(4),
         };
-        let cpus = count_cpus(&std::fs::read_to_string("/proc/stat").expect("Linux"));
+        let cpus = machine_cpus();
         assert!((before.others(&later) - 0.1 / cpus as f64).abs() < 1e-9);
         assert!((before.stolen(&later) - 0.2 / cpus as f64).abs() < 1e-9);
     }

@@ -1,19 +1,25 @@
-//! CPU time and memory of the servers and of the generator.
+//! CPU time and memory of the servers and of the generator, and the CPU time of their machine.
 
 use std::fs;
 use std::io;
 use std::path::Path;
+use std::time::Duration;
 
-use kontiki_harness::cpu::CpuTime;
+use kontiki_harness::cpu::{CpuTime, MachineTime};
 
 use crate::result::machine::{field, kibibytes};
 use crate::result::{CpuCost, RunResult, ServerCost};
+
+/// Shortest run with times of the machine, which the kernel counts in steps of 10 ms.
+const MACHINE_TIME_MIN: Duration = Duration::from_secs(1);
 
 /// Watched servers and this process. An ended server keeps its last values.
 #[derive(Debug)]
 pub(crate) struct Watched {
     servers: Vec<Process>,
     generator: Process,
+    /// First and last reading.
+    machine: [Option<MachineTime>; 2],
 }
 
 #[derive(Debug, Default)]
@@ -34,11 +40,16 @@ impl Watched {
             return Err(io::Error::other(format!("no server with process id {pid}")));
         }
         let generator = Process::new(std::process::id());
-        Ok(Watched { servers, generator })
+        Ok(Watched {
+            servers,
+            generator,
+            machine: [None; 2],
+        })
     }
 
     /// Begins the measured part.
     pub(crate) fn begin(&mut self) {
+        self.machine = [MachineTime::read().ok(); 2];
         for process in self.servers.iter_mut().chain([&mut self.generator]) {
             process.begin();
         }
@@ -48,10 +59,12 @@ impl Watched {
     pub(crate) fn look(&mut self) {
         self.servers.iter_mut().for_each(Process::look);
         self.generator.look();
+        self.machine[1] = MachineTime::read().ok();
     }
 
     /// Adds the costs of the measured part to a result, which is partial if a server has exited.
-    pub(crate) fn finish(self, result: &mut RunResult) {
+    /// `local_members` is the CPU time of the members on this machine, if it is known.
+    pub(crate) fn finish(self, result: &mut RunResult, local_members: Option<Duration>) {
         result.generator = self.generator.used();
         for server in self.servers {
             if server.gone {
@@ -66,6 +79,23 @@ impl Watched {
                 rss_bytes: server.rss_bytes,
                 name: server.name,
             });
+        }
+        let are_all_watched = result.servers.len() >= result.target.members as usize;
+        let watched = result
+            .server_cpu()
+            .filter(|_| are_all_watched)
+            .map(|cpu| cpu.total());
+        if let (Some(host), [Some(first), Some(last)]) = (&mut result.host, self.machine)
+            && result.duration >= MACHINE_TIME_MIN
+        {
+            let per_cpu = |time: Duration| time.as_nanos() as u64 / machine_cpus() as u64;
+            let beside_generator = last
+                .busy
+                .saturating_sub(first.busy + result.generator.total());
+            host.stolen_ns = Some(per_cpu(last.stolen.saturating_sub(first.stolen)));
+            host.others_ns = watched
+                .or(local_members)
+                .map(|members| per_cpu(beside_generator.saturating_sub(members)));
         }
     }
 }
@@ -120,9 +150,52 @@ pub(crate) fn rss_bytes(pid: u32) -> u64 {
     kibibytes(&field(&status, "VmRSS"))
 }
 
+/// Returns the number of CPUs of the machine, including those that this process may not use.
+pub(crate) fn machine_cpus() -> usize {
+    count_cpus(&fs::read_to_string("/proc/stat").unwrap_or_default())
+}
+
+fn count_cpus(stat: &str) -> usize {
+    let single = |line: &&str| {
+        let digits = line
+            .strip_prefix("cpu")
+            .and_then(|rest| rest.split_whitespace().next());
+        digits.is_some_and(|digits| line.starts_with(&format!("cpu{digits}")))
+    };
+    stat.lines().filter(single).count().max(1)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Goal: neither generator, members nor stolen time count as other processes. Unknown members give no figure.
+    #[test]
+    fn time_of_others() {
+        assert_eq!(
+            count_cpus("cpu  1 2 3\ncpu0 1 2 3\ncpu1 1 2 3\nintr 5\n"),
+            2
+        );
+        assert_eq!(count_cpus(""), 1);
+        let each = |ns: u64| Duration::from_nanos(ns * machine_cpus() as u64);
+        for (members, others_ns) in [(Some(each(5)), Some(3)), (None, None)] {
+            let mut watched = Watched::new(&[]).expect("no process");
+            watched.generator.last.user += each(1);
+            watched.machine = [(1, 1), (10, 3)].map(|(busy, stolen)| {
+                Some(MachineTime {
+                    busy: each(busy),
+                    stolen: each(stolen),
+                })
+            });
+            let mut result = RunResult::begin("");
+            (result.duration, result.host) = (MACHINE_TIME_MIN, Some(Default::default()));
+            watched.finish(&mut result, members);
+            assert_eq!(
+                result.host.map(|host| (host.stolen_ns, host.others_ns)),
+                Some((Some(2), others_ns))
+            );
+        }
+    }
 
     /// Goal: a living process has a name, memory and rising time; one that is not there is refused at once.
     #[test]
@@ -131,7 +204,7 @@ mod tests {
         watched.begin();
         watched.look();
         let mut result = RunResult::begin("");
-        watched.finish(&mut result);
+        watched.finish(&mut result, None);
         let costs = &result.servers;
         assert!(costs[0].rss_bytes > 1024 && costs[0].name.starts_with("kontiki_load"));
         assert!(result.partial.is_none());

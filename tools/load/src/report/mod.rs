@@ -112,6 +112,20 @@ impl Report {
         }
     }
 
+    /// Takes these sections out of the summary in turn, until it fits the screen without cut tables.
+    fn make_room(&mut self, headings: &[&str]) {
+        for heading in headings {
+            if !screen::fits(self)
+                && let Some(section) = self
+                    .sections
+                    .iter_mut()
+                    .find(|section| section.heading == *heading)
+            {
+                section.leads = false;
+            }
+        }
+    }
+
     /// Renders the leading sections for one screen of a terminal.
     pub fn to_summary(&self) -> String {
         screen::summary(self)

@@ -3,8 +3,10 @@
 //! Owns the choice and the order of the figures. Figures are shown as measured, without smoothing. The result stands
 //! first, in one sentence. Warnings about doubtful figures (a partial run, a failed check) follow it.
 
+mod causes;
 mod curves;
 mod headline;
+mod host;
 mod members;
 mod pooled;
 mod saved;
@@ -31,6 +33,9 @@ pub const RUNS_MAX: usize = 1_000;
 /// Limit of bars in the chart of costs.
 const BARS_MAX: usize = 16;
 
+const SLOWEST: &str = "Slowest percent";
+const PARTS: &str = "Parts of the latency";
+
 /// The report of these runs, at most [`RUNS_MAX`] of them.
 pub fn report(runs: &[RunResult]) -> Report {
     report_beside(runs, &[])
@@ -49,9 +54,11 @@ pub fn report_beside(runs: &[RunResult], saved: &[RunResult]) -> Report {
     });
     let mut report = Report::new(title(runs, &comparisons));
     let mut opening = vec![headline::sentence(runs, &leading)];
+    opening.extend(causes::advice(&shown));
     opening.extend(warnings(&shown));
     opening.extend(steady::warnings(&shown));
     opening.extend(pooled::warnings(&comparisons));
+    opening.extend(host::warnings(&shown));
     if left_out > 0 {
         opening.push(Block::Warning(format!(
             "{left_out} further runs are not shown"
@@ -69,6 +76,8 @@ pub fn report_beside(runs: &[RunResult], saved: &[RunResult]) -> Report {
         report.lead("", opening);
         report.lead("Operations", operations(&shown));
         report.lead("Compared with the baseline", saved::compare(&shown, saved));
+        report.lead(SLOWEST, causes::table(&shown));
+        report.push("Spikes", causes::spikes(&shown));
         report.add(
             "Members".into(),
             members::table(&shown),
@@ -93,12 +102,12 @@ pub fn report_beside(runs: &[RunResult], saved: &[RunResult]) -> Report {
         }
         report.push("Steady runs", steady::table(&shown));
         report.push("Operations", operations(&shown));
+        report.push("Spikes", causes::spikes(&shown));
+        report.push(SLOWEST, causes::table(&shown));
         report.push("Members", members::table(&shown));
     }
-    report.push(
-        "Parts of the latency",
-        Vec::from_iter(parts(&shown).filter(|_| !shown.single())),
-    );
+    report.add(PARTS.into(), Vec::from_iter(parts(&shown)), shown.single());
+    report.push("The generator and its machine", host::table(&shown));
     report.push("Highest sustained rate", steps(&shown));
     report.push("Latency by percentile", percentiles);
     report.push(
@@ -121,6 +130,7 @@ pub fn report_beside(runs: &[RunResult], saved: &[RunResult]) -> Report {
         report.push("Setup", vec![overview(&shown)]);
         report.push("Each run", details(&shown));
     }
+    report.make_room(&[PARTS, SLOWEST]);
     report
 }
 
@@ -212,6 +222,14 @@ impl<'a> Shown<'a> {
         self.runs.len() == 1
     }
 
+    /// Returns the name of a run for the begin of a text, unless it is the only run.
+    fn prefix(&self, run: &Run<'_>) -> String {
+        match self.single() {
+            true => String::new(),
+            false => format!("{}: ", run.name),
+        }
+    }
+
     fn different_settings(&self) -> Option<Block> {
         let side = |group| {
             let runs = self.runs.iter().filter(|run| run.group == group);
@@ -255,10 +273,7 @@ impl Run<'_> {
 fn warnings(shown: &Shown<'_>) -> Vec<Block> {
     let mut warnings = Vec::new();
     for run in &shown.runs {
-        let name = match shown.single() {
-            true => String::new(),
-            false => format!("{}: ", run.name),
-        };
+        let name = shown.prefix(run);
         if let Some(reason) = &run.result.partial {
             warnings.push(Block::Warning(format!(
                 "PARTIAL RESULT: {name}{reason}. All figures are of the {} that ran.",
@@ -436,7 +451,7 @@ fn operations(shown: &Shown<'_>) -> Vec<Block> {
             counted(count, "timeout")
         )));
     }
-    blocks.extend(parts(shown).filter(|_| shown.single()));
+
     let errors = shown.rows(RunResult::each_error);
     if !errors.is_empty() {
         let table = shown

@@ -24,6 +24,10 @@ pub(super) fn summary(report: &Report) -> String {
     }
 }
 
+pub(super) fn fits(report: &Report) -> bool {
+    with_rows(report, LINES_MAX).lines().count() <= LINES_MAX
+}
+
 /// Renders the leading sections with at most `rows_max` rows in each table.
 fn with_rows(report: &Report, rows_max: usize) -> String {
     let mut text = wrapped(&report.title, "");

@@ -7,8 +7,8 @@ use hdrhistogram::serialization::interval_log::{IntervalLogIterator, LogEntry};
 
 use super::*;
 use crate::result::{
-    Better, CpuCost, Latency, Machine, OpResult, Pairing, RampStep, RunResult, ServerCost, Target,
-    Workload,
+    Better, CpuCost, Host, Latency, Machine, MemberResult, OpResult, Pairing, RampStep, Reason,
+    RunResult, ServerCost, Spike, Tail, TailShare, Target, Workload,
 };
 
 /// Text that needs escaping in HTML, in CSV and on a terminal.
@@ -71,6 +71,8 @@ fn sample(label: &str, step_ns: u64) -> RunResult {
         baseline: None,
         watch_memory: None,
         steady: None,
+        host: None,
+        tail: None,
         notes: Vec::new(),
         partial: None,
     }
@@ -657,5 +659,82 @@ fn command_in_a_headline() {
         report
             .to_html()
             .contains(">Run <code>a &lt;b&gt;</code> now.<")
+    );
+}
+
+// Goal: a summary says what to do, and what has disturbed the machine. The table of causes gives way to that of the
+// operations. Texts of members stay texts.
+#[test]
+fn causes_and_disturbances() {
+    let reason = |text: &str| Reason {
+        cause: kontiki_stalls::Cause::Disk,
+        member: Some("m2".to_owned()),
+        text: text.to_owned(),
+    };
+    let shares = [
+        ("the disk of m2", 0.82),
+        ("b", 0.06),
+        ("c", 0.05),
+        ("d", 0.04),
+        ("e", 0.03),
+    ];
+    let shares = shares.map(|(text, share)| TailShare {
+        operation: "put".to_owned(),
+        reason: reason(text),
+        share,
+        longest_ns: 1,
+    });
+    let spike = Spike {
+        operation: "put".to_owned(),
+        sent_to: None,
+        at_seconds: 1.0,
+        latency_ns: 200_000_000,
+        lateness_ns: 0,
+        reason: reason("<script>"),
+        coincidences: Vec::new(),
+    };
+    let mut run = sample("", 10_000);
+    run.tail = Some(Tail {
+        slowest: shares.to_vec(),
+        spikes: vec![spike],
+        recorded: Vec::new(),
+    });
+    let summary = |run: &RunResult| {
+        let report = runs::report(std::slice::from_ref(run));
+        assert!(parsed(&report.to_html()).contains("<script>: 200 ms at 1 s"));
+        Vec::from_iter(report.to_summary().split_whitespace()).join(" ")
+    };
+    let advice = "82 % of the slowest puts waited for the disk of m2. Check it with `kontiki preflight`. The slowest request took 200 ms";
+    let text = summary(&run);
+    assert!(
+        text.contains(advice) && text.contains("other causes put 7 %"),
+        "{text}"
+    );
+
+    run.operations
+        .extend(["a", "b", "c", "d"].map(OpResult::new));
+    run.members.push(MemberResult {
+        name: "m1".to_owned(),
+        role: String::new(),
+        requests: OpResult::new(""),
+        readings: Vec::new(),
+        settings: BTreeMap::new(),
+    });
+    run.host = Some(Host {
+        stolen_ns: Some(400_000_000),
+        others_ns: Some(2_000_000_000),
+        ..Host::default()
+    });
+    let text = summary(&run);
+    for part in [
+        advice,
+        "the hypervisor withheld 10 %",
+        "other processes used 50 %",
+    ] {
+        assert!(text.contains(part), "{part} is not in {text}");
+    }
+    assert!(
+        !text.contains("other causes") && !text.contains("more rows"),
+        "{text}"
     );
 }

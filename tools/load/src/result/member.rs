@@ -37,6 +37,12 @@ impl MemberResult {
     /// Role of a member that has gained or lost leadership during the run.
     pub const CHANGED: &str = "changed";
 
+    /// Returns the mean of a figure over all readings; NaN without any.
+    pub(crate) fn mean(&self, of: fn(&Reading) -> Option<f64>) -> f64 {
+        let values = self.readings.iter().filter_map(of);
+        values.clone().sum::<f64>() / values.count() as f64
+    }
+
     /// Returns the leader changes that the member has seen; `None` without metrics.
     pub fn leader_changes(&self) -> Option<u64> {
         self.readings

@@ -61,6 +61,8 @@ fn run() -> RunResult {
         }),
         baseline: Some(latency.pack()),
         steady: None,
+        host: Some(Host::default()),
+        tail: Some(Tail::default()),
         watch_memory: Some(WatchMemory {
             streams: 1,
             further_watches: 2,

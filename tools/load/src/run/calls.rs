@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use foldhash::fast::FixedState;
 
-use crate::measure::Tally;
+use crate::measure::{Slowest, Tally, Timed};
 use crate::result::{LatencyParts, OpResult};
 use crate::wire::{End, Event, rejects_token};
 use crate::workload::messages::watch_answer;
@@ -108,6 +108,10 @@ pub(super) struct CallTable {
     /// Requests by member, and the member of each connection. Both are empty if members are not reported.
     pub(super) members: Vec<OpResult>,
     pub(super) member_of: Vec<usize>,
+    /// Empty if members are not reported.
+    pub(super) slowest: Slowest,
+    /// Number of this thread.
+    pub(super) thread: usize,
     /// Connection whose member has rejected the token.
     pub(super) rejected_token: Option<usize>,
     pub(super) window: Window,
@@ -155,6 +159,8 @@ impl CallTable {
             parts: None,
             members: Vec::new(),
             member_of: Vec::new(),
+            slowest: Slowest::default(),
+            thread: 0,
             rejected_token: None,
             window: Window::default(),
             calls: Vec::new(),
@@ -394,7 +400,7 @@ impl CallTable {
             (End::Ok, Some(Ok(_))) if late && !self.filling => {
                 self.timed_out(
                     kind,
-                    Some(link),
+                    Some((link, sent_ns)),
                     start_ns..now_ns,
                     TIMEOUT,
                     "the response came after the timeout",
@@ -415,6 +421,7 @@ impl CallTable {
                     if let Some(member) = self.member(Some(link)) {
                         member.latency.record_ns(now_ns.saturating_sub(start_ns));
                     }
+                    self.keep_times(kind, Some((link, sent_ns)), start_ns..now_ns);
                     match effect {
                         Effect::Done => {}
                         Effect::Miss => self.tally.of(kind).misses += 1,
@@ -445,7 +452,7 @@ impl CallTable {
                 }
                 // A server may give up before the client, or reset the stream at the client's deadline.
                 if late || code == "DeadlineExceeded" || text.contains("request timed out") {
-                    self.timed_out(kind, Some(link), start_ns..now_ns, &code, &text);
+                    self.timed_out(kind, Some((link, sent_ns)), start_ns..now_ns, &code, &text);
                 } else {
                     self.failed(kind, Some(link), start_ns, &code, &text);
                 }
@@ -519,17 +526,33 @@ impl CallTable {
         }
     }
 
+    /// Keeps a request for the search for causes. `sent` has its connection and the time of its sending.
+    fn keep_times(&mut self, kind: Kind, sent: Option<(usize, u64)>, waited_ns: Range<u64>) {
+        if !self.members.is_empty() {
+            self.slowest.add(Timed {
+                kind,
+                member: sent.map(|(link, _)| self.member_of[link]),
+                thread: self.thread,
+                due_ns: waited_ns.start,
+                sent_ns: sent.map_or(waited_ns.end, |(_, sent_ns)| sent_ns),
+                end_ns: waited_ns.end,
+            });
+        }
+    }
+
     /// Counts a failure whose time from the planned start belongs in the percentiles.
     fn timed_out(
         &mut self,
         kind: Kind,
-        link: Option<usize>,
+        sent: Option<(usize, u64)>,
         waited_ns: Range<u64>,
         code: &str,
         why: &str,
     ) {
+        let link = sent.map(|(link, _)| link);
         self.failed(kind, link, waited_ns.start, code, why);
         if self.window.holds(waited_ns.start) {
+            self.keep_times(kind, sent, waited_ns.clone());
             let waited_ns = waited_ns.end.saturating_sub(waited_ns.start);
             self.tally.of(kind).add_timeout(waited_ns);
             if let Some(member) = self.member(link) {
@@ -569,7 +592,7 @@ impl CallTable {
             self.busy[link] -= 1;
             self.timed_out(
                 kind,
-                Some(link),
+                Some((link, self.calls[place].sent_ns)),
                 start_ns..now_ns,
                 TIMEOUT,
                 &format!("no response within {timeout_ms} ms"),

@@ -9,6 +9,7 @@ mod link;
 mod observe;
 mod ramp;
 mod record;
+mod recordings;
 mod spread;
 mod successes;
 mod target;
@@ -26,12 +27,12 @@ use std::time::{Duration, Instant, SystemTime};
 use thiserror::Error;
 
 use crate::history::RecordWriter;
-use crate::measure::{Collector, Watched};
+use crate::measure::{Collector, Evidence, Watched};
 use crate::output::note;
 use crate::progress::time_left;
 use crate::report::Facts;
 use crate::report::number::counted;
-use crate::result::{MemberResult, OpResult, RunResult, Workload};
+use crate::result::{Host, MemberResult, OpResult, RunResult, Workload};
 use crate::shape::Shape;
 use crate::wire::{Access, CallError, CallOptions, Endpoint, EndpointError};
 use crate::workload::{Kind, WorkloadSpec};
@@ -262,6 +263,7 @@ fn run_told(
         note(format_args!("kontiki-load: skipping an endpoint: {why}"));
     }
     compact::check(spec, &found)?;
+    let shard = found.shard_of(spec);
     let mut watched = Watched::new(&spec.server_pids)?;
     let places = destinations(spec, &found)?;
     let epoch = match (&spec.record, &spec.successes) {
@@ -293,10 +295,10 @@ fn run_told(
         settings: BTreeMap::new(),
     }));
     result.workload = describe(&plan);
+    let mut evidence = Evidence::default();
     compact::during(spec, &found, &mut result, |result| {
-        observe::during(spec, &found, result, |result| {
-            workers.measure(&plan, stop, &mut watched, result);
-        });
+        let measure = |result: &mut RunResult| workers.measure(&plan, stop, &mut watched, result);
+        evidence = observe::during(&plan, &found, result, measure);
     });
     if let Some(record) = record {
         record.finish()?;
@@ -304,13 +306,18 @@ fn run_told(
     if let Some(endpoint) = found.relay() {
         result.notes.push(format!("{endpoint} passes requests on to another cluster, as during a migration: the figures are of both together"));
     }
-    for why in found.down {
+    for why in &found.down {
         result
             .notes
             .push(format!("an endpoint was unreachable at the start: {why}"));
         result.end_early(why);
     }
-    watched.finish(&mut result);
+    if spec.reports_members {
+        (evidence.shard, evidence.has_serializable_reads) = (shard, spec.workload.serializable);
+        result.tail = Some(evidence.tail(&result.operations));
+    }
+    let local_members = found.local_cpu(&result);
+    watched.finish(&mut result, local_members);
     let wrong = result.errors_of(WRONG_ANSWER);
     if wrong > 0 {
         result.notes.push(format!("{wrong} responses were wrong"));
@@ -417,7 +424,7 @@ impl Workers {
         stop: &AtomicBool,
         watched: &mut Watched,
         result: &mut RunResult,
-    ) {
+    ) -> Evidence {
         let begin_ns = plan.now_ns() + whole_ns(START_DELAY);
         let from_ns = begin_ns + whole_ns(plan.spec.warm_up);
         let until_ns = from_ns + whole_ns(plan.spec.duration);
@@ -441,7 +448,7 @@ impl Workers {
         };
         coordinator.collect(&self.notes, stop, watched);
         self.dismiss();
-        coordinator.finish(stop);
+        coordinator.finish(stop)
     }
 }
 
@@ -461,7 +468,7 @@ fn work(
             let _ = notes.send(WorkerEvent::Ready);
             if let Ok((begin_ns, window)) = go.recv() {
                 let ending = worker.load(begin_ns, window, stop, notes);
-                let _ = notes.send(WorkerEvent::Finished(ending));
+                let _ = notes.send(WorkerEvent::Finished(Box::new(ending)));
             }
         }
     }
@@ -488,8 +495,8 @@ struct Coordinator<'a> {
 }
 
 impl Coordinator<'_> {
-    /// Completes the result after the end of all threads.
-    fn finish(self, stop: &AtomicBool) {
+    /// Completes the result after the end of all threads, and returns their records.
+    fn finish(self, stop: &AtomicBool) -> Evidence {
         let (result, window) = (self.result, self.window);
         let end_ns = self.stopped_ns.unwrap_or(u64::MAX).min(window.until_ns);
         // If the servers fall behind an open loop, the measured part ends with the last success.
@@ -525,6 +532,17 @@ impl Coordinator<'_> {
         let succeeded: u64 = endings.map(|ending| ending.succeeded).sum();
         let parameters = &mut result.workload.parameters;
         parameters.insert(SUCCEEDED_ALL.to_owned(), succeeded.to_string());
+        result.host = self
+            .endings
+            .iter()
+            .map(|ending| ending.stalls.host)
+            .reduce(Host::beside);
+        let mut evidence = Evidence::default();
+        evidence.from_ns = window.from_ns;
+        for ending in self.endings {
+            evidence.add_thread(ending.thread, ending.slowest, ending.stalls);
+        }
+        evidence
     }
 
     /// Returns the begin of the measured part, never before the planned one.
@@ -620,7 +638,7 @@ impl Coordinator<'_> {
                 // With a thread missing, the others would measure less load than requested.
                 stop.store(true, Ordering::Relaxed);
             }
-            WorkerEvent::Finished(ending) => self.endings.push(ending),
+            WorkerEvent::Finished(ending) => self.endings.push(*ending),
             WorkerEvent::Ready | WorkerEvent::Failed(_) => {}
         }
     }

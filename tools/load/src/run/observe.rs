@@ -1,45 +1,68 @@
-//! Reads of each member's `/metrics` during the measured part.
+//! Reads of each member's `/metrics` and recorded stalls during the measured part.
 //!
 //! Each member has a thread, so that a member without a response delays neither the load nor the other reads.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use kontiki_stalls::Id;
+
+use super::recordings::Recordings;
 use super::target::Reached;
-use super::{RunSpec, Survey};
+use super::worker::Plan;
+use super::{Survey, whole_ns};
+use crate::measure::{Coincidence, Evidence, Witness};
+use crate::report::number::time;
 use crate::result::{INTERVALS_MAX, MemberResult, Reading, RunResult};
-use crate::wire::{Access, Metrics};
+use crate::wire::Metrics;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Shortest time with means. The last reading may be shorter, and servers count CPU time in steps of 10 ms.
 const MEAN_SECONDS_MIN: f64 = 0.2;
+/// Highest latency for which a sync is worth a mention, as a multiple of the bucket that the sync has exceeded.
+const SYNC_FACTOR: u64 = 4;
 
-/// Calls `load`, and adds the readings of that time to the members of its result.
+/// Calls `load`, and adds the readings of that time to the members of its result and to its evidence.
 pub(super) fn during(
-    spec: &RunSpec,
+    plan: &Plan,
     found: &Survey,
     result: &mut RunResult,
-    load: impl FnOnce(&mut RunResult),
-) {
-    let begin = Instant::now() + spec.warm_up;
+    load: impl FnOnce(&mut RunResult) -> Evidence,
+) -> Evidence {
+    let begin_ns = plan.now_ns() + whole_ns(plan.spec.warm_up);
     std::thread::scope(|scope| {
         let start = |member| {
             let (running, end) = mpsc::sync_channel(0);
             (
                 running,
-                scope.spawn(move || observe(member, &spec.access, begin, &end)),
+                scope.spawn(move || observe(member, plan, begin_ns, &end)),
             )
         };
         let (running, threads): (Vec<_>, Vec<_>) = found
             .up
             .iter()
-            .filter(|_| spec.reads_metrics)
+            .filter(|_| plan.spec.reads_metrics)
             .map(start)
             .unzip();
-        load(result);
+        let mut evidence = load(result);
         drop(running);
-        for (member, thread) in result.members.iter_mut().zip(threads) {
+        for member in &found.listed {
+            evidence.timeline.set_name(Id(member.id), &member.name);
+        }
+        evidence
+            .members
+            .extend(found.up.iter().map(|member| Witness {
+                name: member.name.clone(),
+                id: Id(member.id()),
+                has_recording: false,
+            }));
+        for ((member, witness), thread) in result
+            .members
+            .iter_mut()
+            .zip(&mut evidence.members)
+            .zip(threads)
+        {
             let observed = thread.join().expect("reading metrics does not panic");
             member.readings = observed.readings;
             member.settings = observed.settings;
@@ -51,8 +74,19 @@ pub(super) fn during(
             if observed.has_changed_role {
                 MemberResult::CHANGED.clone_into(&mut member.role);
             }
+            evidence.coincidences.extend(observed.coincidences);
+            for (recording, offset_us) in observed
+                .recordings
+                .all
+                .into_iter()
+                .filter(|_| !observed.is_balanced)
+            {
+                witness.has_recording = true;
+                evidence.timeline.add(recording, offset_us);
+            }
         }
-    });
+        evidence
+    })
 }
 
 #[derive(Default)]
@@ -61,32 +95,87 @@ struct Observed {
     settings: BTreeMap<String, String>,
     has_changed_role: bool,
     has_restarted: bool,
+    /// Whether the endpoint has led to several members, so that the member of a request is unknown.
+    is_balanced: bool,
+    recordings: Recordings,
+    coincidences: Vec<Coincidence>,
 }
 
-/// Reads the metrics each second from `begin` on, and once more when the sender of `end` is dropped.
-fn observe(member: &Reached, access: &Access, begin: Instant, end: &Receiver<()>) -> Observed {
-    let (mut observed, mut previous, mut due) = (Observed::default(), None, begin);
+/// Reads the metrics each second from `begin_ns` on, and once more when the sender of `end` is dropped.
+fn observe(member: &Reached, plan: &Plan, begin_ns: u64, end: &Receiver<()>) -> Observed {
+    let mut observed = Observed {
+        recordings: Recordings::new(begin_ns),
+        ..Observed::default()
+    };
+    let (mut previous, mut due_ns) = (None, begin_ns);
     loop {
-        let waited = end.recv_timeout(due.saturating_duration_since(Instant::now()));
-        due = Instant::now() + INTERVAL;
-        // The next reading covers the time of a failed read.
-        if let Ok(page) = Metrics::read(&member.endpoint, access)
-            && !page.is_foreign_to(member.id())
-        {
-            match &previous {
-                Some((_, before)) => observed.has_restarted |= !is_same_process(before, &page),
-                None => observed.settings = page.settings(),
+        let waited = end.recv_timeout(Duration::from_nanos(due_ns.saturating_sub(plan.now_ns())));
+        let has_ended = waited != Err(RecvTimeoutError::Timeout)
+            || observed.readings.len() + 1 >= INTERVALS_MAX;
+        due_ns = plan.now_ns() + whole_ns(INTERVAL);
+        match Metrics::read(&member.endpoint, &plan.spec.access) {
+            // The next reading covers the time of a failed read.
+            Err(_) => {}
+            Ok(page) if page.is_foreign_to(member.id()) => observed.is_balanced = true,
+            Ok(page) => {
+                let leads = page.sum("etcd_server_is_leader");
+                observed.has_changed_role |=
+                    leads.is_some_and(|leads| (leads > 0.0) != member.leads());
+                let current = (plan.now_ns().saturating_sub(begin_ns) as f64 / 1e9, page);
+                match &previous {
+                    Some(previous) => observed.compare(&member.name, begin_ns, previous, &current),
+                    None => observed.settings = current.1.settings(),
+                }
+                if let Some(("kontiki", _)) = current.1.program() {
+                    observed.recordings.update(plan, member, has_ended);
+                }
+                previous = Some(current);
             }
-            let leads = page.sum("etcd_server_is_leader");
-            observed.has_changed_role |= leads.is_some_and(|leads| (leads > 0.0) != member.leads());
-            let current = (begin.elapsed().as_secs_f64(), page);
-            observed
-                .readings
-                .extend(previous.map(|previous| reading(&previous, &current)));
-            previous = Some(current);
         }
-        if waited != Err(RecvTimeoutError::Timeout) || observed.readings.len() >= INTERVALS_MAX {
+        if has_ended {
             return observed;
+        }
+    }
+}
+
+impl Observed {
+    /// Adds the changes between two pages of the member `name`, each with its seconds since `begin_ns`.
+    fn compare(
+        &mut self,
+        name: &str,
+        begin_ns: u64,
+        before: &(f64, Metrics),
+        after: &(f64, Metrics),
+    ) {
+        let [from_ns, until_ns] =
+            [before.0, after.0].map(|seconds| begin_ns + (seconds * 1e9) as u64);
+        let mut add = |text, latency_ns_max| {
+            self.coincidences.push(Coincidence {
+                between_ns: from_ns..until_ns,
+                latency_ns_max,
+                text,
+            })
+        };
+        if self
+            .readings
+            .push_mut(reading(before, after))
+            .leader_changes
+            > Some(0)
+        {
+            add("a leader change".to_owned(), u64::MAX);
+        }
+        if !is_same_process(&before.1, &after.1) {
+            self.has_restarted = true;
+            add(format!("a restart of {name}"), u64::MAX);
+        } else if let Some(seconds) = after
+            .1
+            .exceeded_since(&before.1, "etcd_disk_wal_fsync_duration_seconds_bucket")
+        {
+            let sync_ns = (seconds * 1e9) as u64;
+            add(
+                format!("a sync of over {} at {name}", time(sync_ns)),
+                sync_ns.saturating_mul(SYNC_FACTOR),
+            );
         }
     }
 }
@@ -119,6 +208,36 @@ fn reading((from, before): &(f64, Metrics), (until, after): &(f64, Metrics)) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Goal: only events between two pages of one process count.
+    #[test]
+    fn coincidences() {
+        let page = |start: u32, changes: u32, counts: [u32; 4]| {
+            let mut text = format!(
+                "process_start_time_seconds {start}\netcd_server_leader_changes_seen_total {changes}\n"
+            );
+            for (bound, count) in ["0.001", "0.064", "0.128", "+Inf"].into_iter().zip(counts) {
+                text += &format!(
+                    "etcd_disk_wal_fsync_duration_seconds_bucket{{le=\"{bound}\"}} {count}\n"
+                );
+            }
+            (0.0, Metrics(text))
+        };
+        let check = |after, expected: &[&str]| {
+            let mut observed = Observed::default();
+            observed.compare("m2", 0, &page(1, 1, [0, 0, 0, 1]), &after);
+            assert_eq!(
+                Vec::from_iter(observed.coincidences.into_iter().map(|event| event.text)),
+                expected
+            );
+        };
+        check(page(1, 1, [5, 5, 5, 6]), &[]);
+        check(
+            page(1, 2, [5, 5, 6, 7]),
+            &["a leader change", "a sync of over 64 ms at m2"],
+        );
+        check(page(2, 2, [5, 5, 6, 7]), &["a restart of m2"]);
+    }
 
     /// Goal: a reading has the growth of all series of a metric, and nothing after a restart.
     #[test]

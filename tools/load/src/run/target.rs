@@ -1,16 +1,17 @@
 //! Search for the servers behind the endpoints, before anything is written.
 
 use std::fmt;
+use std::net::UdpSocket;
 use std::time::Duration;
 
 use kontiki_harness::messages::pb::kontiki::{Shard, ShardsResponse};
 use kontiki_harness::messages::{Member, MemberListResponse, StatusResponse};
 
 use crate::report::number::counted;
-use crate::result::Target;
+use crate::result::{RunResult, Target};
 use crate::wire::{Access, CallError, Endpoint, Method, Metrics};
 
-use super::RunError;
+use super::{RunError, RunSpec};
 
 /// gRPC code of a missing method.
 const UNIMPLEMENTED: u32 = 12;
@@ -146,6 +147,38 @@ impl Survey {
             |id| self.listed.is_empty() || self.listed.iter().any(|member| member.id == id);
         let relay = self.up.iter().find(|reached| !is_listed(reached.id()))?;
         Some(&relay.endpoint)
+    }
+
+    /// Returns the shard of a load's keys; `None` unless Kontiki tells it.
+    pub(super) fn shard_of(&self, spec: &RunSpec) -> Option<u32> {
+        let first = self
+            .up
+            .first()
+            .filter(|_| self.target.program == "kontiki")?;
+        let shard = first
+            .prefix_shard(
+                &spec.access,
+                &spec.workload.keys.prefix,
+                spec.connect_timeout,
+            )
+            .ok()?;
+        Some(shard.map_or(0, |shard| shard.id))
+    }
+
+    /// Returns the CPU time that members on this machine used in a run; `None` unless their metrics tell all of it.
+    pub(super) fn local_cpu(&self, run: &RunResult) -> Option<Duration> {
+        let mut share = 0.0;
+        for (index, reached) in self.up.iter().enumerate() {
+            // Only an address of this machine can be bound.
+            if UdpSocket::bind((reached.endpoint.address().ok()?.ip(), 0)).is_ok() {
+                let member = run
+                    .members
+                    .get(index)
+                    .filter(|_| self.up.len() == self.listed.len())?;
+                share += member.mean(|reading| reading.cpu_share);
+            }
+        }
+        Duration::try_from_secs_f64(share * run.duration.as_secs_f64()).ok()
     }
 
     /// Takes the program and its own version from the metrics, if the first endpoint serves them and the requests.

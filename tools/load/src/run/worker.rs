@@ -15,7 +15,7 @@ use rustix::event::{Timespec, epoll, poll};
 use rustix::fd::OwnedFd;
 use rustix::io::Errno;
 
-use crate::measure::Sample;
+use crate::measure::{STALL_NS_MIN, Sample, Schedstat, Slowest, Stalls};
 use crate::result::{LatencyParts, OpResult};
 use crate::shape::{Schedule, Shape};
 use crate::wire::{Endpoint, Event, Method, READ_BYTES, Started};
@@ -103,11 +103,13 @@ pub(super) enum WorkerEvent {
     Lost(String),
     /// The thread could not begin. No other message follows.
     Failed(String),
-    Finished(Ending),
+    Finished(Box<Ending>),
 }
 
-#[derive(Clone, Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Ending {
+    /// Number of the thread.
+    pub(super) thread: usize,
     /// Successful operations, with fill and warm-up.
     pub(super) succeeded: u64,
     pub(super) last_success_ns: u64,
@@ -116,6 +118,8 @@ pub(super) struct Ending {
     pub(super) parts: Option<Box<LatencyParts>>,
     /// Requests by member.
     pub(super) members: Vec<OpResult>,
+    pub(super) slowest: Slowest,
+    pub(super) stalls: Stalls,
 }
 
 pub(super) struct Worker {
@@ -127,6 +131,8 @@ pub(super) struct Worker {
     poller: OwnedFd,
     links: Vec<Link>,
     calls: CallTable,
+    stalls: Stalls,
+    schedstat: Schedstat,
     /// Connections with unsent data or free capacity in this turn.
     touched: Vec<usize>,
     /// Item of the next operation of an open loop, which decides its connection.
@@ -188,6 +194,7 @@ impl Worker {
         );
         let mut calls = CallTable::new(requests, links.len(), Arc::clone(&plan.expected), recorder);
         calls.successes.clone_from(&spec.successes);
+        calls.thread = number;
         if spec.reports_members {
             calls.member_of = links.iter().map(|link| link.place.member).collect();
             calls.members = vec![OpResult::new(""); spec.endpoints.len()];
@@ -199,6 +206,8 @@ impl Worker {
                 .map_or(usize::MAX, |all| own(all as usize)),
             poller: epoll::create(epoll::CreateFlags::CLOEXEC)?,
             calls,
+            stalls: Stalls::default(),
+            schedstat: Schedstat::open(),
             touched: (0..links.len()).collect(),
             links,
             plan,
@@ -374,9 +383,14 @@ impl Worker {
                 break;
             }
         }
-        self.calls.give_up(self.plan.now_ns());
+        let end_ns = self.plan.now_ns();
+        self.end_turn(end_ns..end_ns);
+        self.calls.give_up(end_ns);
         let _ = notes.send(WorkerEvent::Sample(self.calls.tally.hand_over(self.second)));
         Ending {
+            thread: self.number,
+            slowest: std::mem::take(&mut self.calls.slowest),
+            stalls: std::mem::take(&mut self.stalls),
             parts: self.calls.parts.take(),
             members: std::mem::take(&mut self.calls.members),
             succeeded: self.calls.succeeded,
@@ -411,12 +425,16 @@ impl Worker {
             }
         }
         self.flush();
-        let wait_ns = match phase {
-            Phase::Load(_) if self.plan.spec.spins => 0,
-            _ => next_ns
-                .min(self.next_tick_ns)
-                .saturating_sub(self.plan.now_ns()),
-        };
+        let now_ns = self.plan.now_ns();
+        let mut wait_ns = next_ns.min(self.next_tick_ns).saturating_sub(now_ns);
+        if let Phase::Load(_) = phase {
+            if self.plan.spec.spins {
+                wait_ns = 0;
+            } else if self.calls.open_count > 0 {
+                wait_ns = wait_ns.min(STALL_NS_MIN);
+            }
+            self.end_turn(now_ns..now_ns + wait_ns);
+        }
         let timeout = Timespec {
             tv_sec: (wait_ns / SECOND_NS) as i64,
             tv_nsec: (wait_ns % SECOND_NS) as i64,
@@ -436,6 +454,12 @@ impl Worker {
             self.links[number].ready(&self.poller, &clock, &mut self.buffer, &mut sink);
         }
         Ok(())
+    }
+
+    /// Looks for a stall of this thread. Call it after the sends, so that it delays none.
+    fn end_turn(&mut self, wait_ns: Range<u64>) {
+        self.stalls
+            .end_turn(self.calls.window.from_ns, wait_ns, || self.schedstat.read());
     }
 
     /// Waits for sockets, and leaves the ready connections in `touched`.

@@ -5,6 +5,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use plotters::prelude::*;
 use plotters::style::text_anchor::{HPos, Pos, VPos};
@@ -39,6 +40,9 @@ pub(super) const CHARACTER_WIDTH: u32 = 15;
 
 /// Side of the squares that each show one value under the pointer. Limits the size of a page with dense lines.
 const VALUE_SPACING: i32 = 16;
+
+/// Height of a line of text.
+const LINE_HEIGHT: i32 = 30;
 
 const INFALLIBLE: &str = "drawing into a string does not fail";
 
@@ -92,6 +96,7 @@ pub(super) fn plot(
         area: chart.plotting_area().clone(),
         width,
         values: RefCell::default(),
+        labels: RefCell::default(),
     };
     marks(&canvas);
     let values = Element::new("g")
@@ -110,6 +115,8 @@ pub(super) struct Canvas<'a> {
     width: u32,
     /// Values under the pointer, by the row and column of their square.
     values: RefCell<BTreeMap<(i32, i32), Element>>,
+    /// Columns and row of each label.
+    labels: RefCell<Vec<(Range<i32>, i32)>>,
 }
 
 type Point = (f64, f64);
@@ -132,6 +139,32 @@ impl Canvas<'_> {
             (y / VALUE_SPACING, x / VALUE_SPACING),
             Element::new("g").child(target).child(label),
         );
+    }
+
+    /// Writes beside a point, unless the text would cover another label or leave the chart.
+    pub(super) fn label(&self, point: Point, text: &str, colour: RGBColor) {
+        let ((x, y), (room, _)) = (
+            self.area.map_coordinate(&point),
+            self.area.get_pixel_range(),
+        );
+        let gap = CHARACTER_WIDTH as i32;
+        let length = (text.chars().count() as i32)
+            .saturating_mul(gap)
+            .min(self.width as i32);
+        let mut labels = self.labels.borrow_mut();
+        let is_free = |own: &Range<i32>| {
+            let covers = |(other, row): &(Range<i32>, i32)| {
+                (row - y).abs() < LINE_HEIGHT && other.start < own.end && own.start < other.end
+            };
+            room.start <= own.start && own.end <= room.end && !labels.iter().any(covers)
+        };
+        if let Some((columns, offset)) = [(x..x + length, gap), (x - length..x, -gap)]
+            .into_iter()
+            .find(|side| is_free(&side.0))
+        {
+            self.text(text, point, (offset, 0), colour);
+            labels.push((columns, y));
+        }
     }
 
     pub(super) fn line(&self, points: &[Point], colour: RGBColor, width: u32) {

@@ -39,6 +39,8 @@ pub enum Stroke {
     Dashed,
     /// Marks a value that was not measured, such as a bound. It has no dots.
     Mark,
+    /// Marks single events, without a line. The name stands at the first one, if there is room.
+    Dots,
 }
 
 impl Line {
@@ -70,11 +72,16 @@ impl LineChart {
                 let colour = series(line.colour);
                 // The style sheet dashes lines of width 3. Plotters would write an element for each dash.
                 let width = match line.stroke {
-                    Stroke::Solid => 4,
+                    Stroke::Solid | Stroke::Dots => 4,
                     Stroke::Dashed | Stroke::Mark => 3,
                 };
                 for piece in line.points.split(|point| !drawable(point)) {
-                    if piece.len() > 1 {
+                    if line.stroke == Stroke::Dots {
+                        piece
+                            .iter()
+                            .take(1)
+                            .for_each(|point| canvas.label(*point, &line.name, colour));
+                    } else if piece.len() > 1 {
                         canvas.line(piece, colour, width);
                     }
                     for &(x, y) in piece.iter().filter(|_| line.stroke != Stroke::Mark) {
@@ -88,7 +95,7 @@ impl LineChart {
                     }
                     let has_dots =
                         line.stroke != Stroke::Mark && line.points.len() <= MARKED_POINTS_MAX;
-                    if piece.len() == 1 || has_dots {
+                    if piece.len() == 1 || has_dots || line.stroke == Stroke::Dots {
                         piece.iter().for_each(|point| canvas.dot(*point, colour));
                     }
                 }

@@ -117,11 +117,12 @@ fn legend(entries: &[(&String, usize, Stroke)]) -> Option<Element> {
         return None;
     }
     let entry = |(name, colour, stroke): &(&String, usize, Stroke)| {
-        let dashed = match stroke {
+        let shape = match stroke {
             Stroke::Solid => "",
+            Stroke::Dots => " dot",
             Stroke::Dashed | Stroke::Mark => " dashed",
         };
-        let class = format!("swatch b{}{dashed}", colour % SERIES_COLOURS);
+        let class = format!("swatch b{}{shape}", colour % SERIES_COLOURS);
         let swatch = Element::new("span").attribute("class", class);
         Element::new("span")
             .attribute("class", "key")

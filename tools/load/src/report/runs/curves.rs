@@ -126,11 +126,7 @@ pub(super) fn over_time(shown: &Shown<'_>) -> Vec<Block> {
                 stroke,
                 points: series
                     .iter()
-                    // An interval is drawn at its middle.
-                    .map(|interval| {
-                        let half = interval.length.as_secs_f64() / 2.0;
-                        (f64::from(interval.second) + half, of(interval))
-                    })
+                    .map(|interval| (middle(interval), of(interval)))
                     .collect(),
             };
             rates.push(line(drawn.name.clone(), Stroke::Solid, rate));
@@ -182,6 +178,24 @@ pub(super) fn over_time(shown: &Shown<'_>) -> Vec<Block> {
         }
     }
     blocks
+}
+
+/// Returns the points of an operation's median over time.
+pub(super) fn medians(operation: &OpResult, duration: Duration) -> Vec<(f64, f64)> {
+    let point = |interval: &Interval| {
+        (
+            middle(interval),
+            latency(interval, interval.latency.summary().p50_ns),
+        )
+    };
+    shortened(&operation.series, duration)
+        .iter()
+        .map(point)
+        .collect()
+}
+
+fn middle(interval: &Interval) -> f64 {
+    f64::from(interval.second) + interval.length.as_secs_f64() / 2.0
 }
 
 /// Groups lines into charts.

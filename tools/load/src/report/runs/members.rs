@@ -27,10 +27,10 @@ pub(super) fn table(shown: &Shown<'_>) -> Vec<Block> {
         })
         .count("errors", |(_, member)| member.requests.error_count())
         .figure("log sync", Unit::Nanoseconds, |(_, member)| {
-            mean(member, |reading| reading.sync_mean_ns)
+            member.mean(|reading| reading.sync_mean_ns)
         })
         .figure("CPU", Unit::Share, |(_, member)| {
-            mean(member, |reading| reading.cpu_share)
+            member.mean(|reading| reading.cpu_share)
         })
         .count("leader changes", |(_, member)| member.leader_changes());
     vec![table.block()]
@@ -56,13 +56,13 @@ pub(super) fn over_time(shown: &Shown<'_>) -> Vec<Block> {
                 .members
                 .iter()
                 .enumerate()
-                .filter(|(_, member)| mean(member, of).is_finite());
+                .filter(|(_, member)| member.mean(of).is_finite());
             if shown.single() {
                 lines.extend(members.map(|(colour, member)| {
                     line(format!("{} ({})", member.name, member.role), colour, member)
                 }));
             } else {
-                let highest = members.max_by(|a, b| mean(a.1, of).total_cmp(&mean(b.1, of)));
+                let highest = members.max_by(|a, b| a.1.mean(of).total_cmp(&b.1.mean(of)));
                 lines.extend(highest.map(|(_, member)| {
                     line(format!("{}: {}", run.name, member.name), run.colour, member)
                 }));
@@ -99,10 +99,4 @@ pub(super) fn over_time(shown: &Shown<'_>) -> Vec<Block> {
         }),
     ];
     charts.into_iter().flatten().collect()
-}
-
-/// Returns the mean of a figure over all readings; NaN without any.
-fn mean(member: &MemberResult, of: fn(&Reading) -> Option<f64>) -> f64 {
-    let values = member.readings.iter().filter_map(of);
-    values.clone().sum::<f64>() / values.count() as f64
 }

@@ -1,6 +1,7 @@
 //! The program against running members of Kontiki, as a user runs it.
 
 mod access;
+mod causes;
 mod failover;
 mod results;
 mod steady;
@@ -8,6 +9,7 @@ mod workloads;
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
+use std::path::Path;
 use std::process::{Command, Output};
 
 use kontiki_harness::cluster::Members;
@@ -45,8 +47,12 @@ impl Cluster {
     }
 
     fn start_with(count: usize, has_tls: bool, flags: &[&str]) -> Cluster {
+        Cluster::start_program(&kontiki_program(), count, has_tls, flags)
+    }
+
+    fn start_program(program: &Path, count: usize, has_tls: bool, flags: &[&str]) -> Cluster {
         let home = tempfile::tempdir().expect("a directory");
-        let mut members = Members::prepare(&kontiki_program(), home, count).expect("free ports");
+        let mut members = Members::prepare(program, home, count).expect("free ports");
         // Empty variables count as missing.
         let mut pem = String::new();
         if has_tls {

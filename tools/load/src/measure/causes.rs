@@ -1,0 +1,316 @@
+//! Joins the slowest requests with the stalls of the generator and of the members. Pure.
+//!
+//! Must never guess: without a recorded stall, the cause is unknown. Metrics tell only what else happened meanwhile.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use kontiki_stalls::{Blame, Cause, Class, Id, Request, Span, Timeline, dominant};
+
+use super::slowest::{Slowest, Timed};
+use super::stalls::{Stall, Stalls};
+use crate::result::{OpResult, Reason, Spike, Tail, TailShare};
+use crate::workload::Kind;
+
+/// Lowest latency of a spike, as a multiple of its operation's median.
+const SPIKE_FACTOR: u64 = 4;
+
+/// Records of one run, on its clock.
+#[derive(Debug, Default)]
+pub(crate) struct Evidence {
+    /// Begin of the measured part.
+    pub(crate) from_ns: u64,
+    pub(crate) has_serializable_reads: bool,
+    /// Shard of the keys, if it is known.
+    pub(crate) shard: Option<u32>,
+    /// By endpoint.
+    pub(crate) members: Vec<Witness>,
+    pub(crate) timeline: Timeline,
+    pub(crate) coincidences: Vec<Coincidence>,
+    /// One for each thread.
+    slowest: Vec<Slowest>,
+    /// By thread, in the order of time.
+    stalls: BTreeMap<usize, Vec<Stall>>,
+}
+
+/// Member behind an endpoint.
+#[derive(Debug)]
+pub(crate) struct Witness {
+    pub(crate) name: String,
+    pub(crate) id: Id,
+    pub(crate) has_recording: bool,
+}
+
+/// Event between two reads of a member's metrics.
+#[derive(Debug)]
+pub(crate) struct Coincidence {
+    pub(crate) between_ns: Range<u64>,
+    /// Highest latency for which the event is worth a mention.
+    pub(crate) latency_ns_max: u64,
+    pub(crate) text: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Culprit {
+    Generator(Cause),
+    /// The generator and most members paused together.
+    Machine,
+    Member(Blame),
+}
+
+impl Evidence {
+    pub(crate) fn add_thread(&mut self, thread: usize, slowest: Slowest, mut stalls: Stalls) {
+        stalls.kept.sort_by_key(|stall| stall.span_ns.end);
+        self.stalls.insert(thread, stalls.kept);
+        self.slowest.push(slowest);
+    }
+
+    pub(crate) fn tail(&self, operations: &[OpResult]) -> Tail {
+        let medians_ns = BTreeMap::from_iter(
+            operations
+                .iter()
+                .map(|done| (done.name.as_str(), done.latency.quantile_ns(0.5))),
+        );
+        let mut peaks = Slowest::spikes(&self.slowest);
+        peaks.retain(|peak| {
+            medians_ns
+                .get(peak.kind.name())
+                .is_none_or(|median_ns| peak.latency_ns() >= SPIKE_FACTOR * median_ns)
+        });
+        Tail {
+            slowest: Kind::ALL
+                .into_iter()
+                .flat_map(|kind| self.shares(kind))
+                .collect(),
+            spikes: peaks.iter().map(|peak| self.spike(peak)).collect(),
+            recorded: self.recorded().map(|member| member.name.clone()).collect(),
+        }
+    }
+
+    fn recorded(&self) -> impl Iterator<Item = &Witness> {
+        self.members.iter().filter(|member| member.has_recording)
+    }
+
+    fn shares(&self, kind: Kind) -> Vec<TailShare> {
+        let mut groups = BTreeMap::new();
+        for (request, share) in Slowest::percent(&self.slowest, kind) {
+            groups
+                .entry(self.culprit(&request))
+                .or_insert((0.0, request.latency_ns()))
+                .0 += share;
+        }
+        let mut shares = Vec::from_iter(groups.into_iter().map(
+            |(culprit, (share, longest_ns))| TailShare {
+                operation: kind.name().to_owned(),
+                reason: self.reason(culprit),
+                share,
+                longest_ns,
+            },
+        ));
+        shares.sort_by(|a, b| b.share.total_cmp(&a.share));
+        shares
+    }
+
+    fn spike(&self, peak: &Timed) -> Spike {
+        let culprit = self.culprit(peak);
+        let events = self.coincidences.iter().filter(|event| {
+            culprit.is_none()
+                && event.between_ns.start < peak.end_ns
+                && peak.due_ns < event.between_ns.end
+                && peak.latency_ns() <= event.latency_ns_max
+        });
+        let mut coincidences = Vec::from_iter(events.map(|event| event.text.clone()));
+        coincidences.sort();
+        coincidences.dedup();
+        Spike {
+            operation: peak.kind.name().to_owned(),
+            sent_to: peak.member.map(|member| self.members[member].name.clone()),
+            at_seconds: (peak.due_ns - self.from_ns) as f64 / 1e9,
+            latency_ns: peak.latency_ns(),
+            lateness_ns: peak.sent_ns.saturating_sub(peak.due_ns),
+            reason: self.reason(culprit),
+            coincidences,
+        }
+    }
+
+    fn culprit(&self, timed: &Timed) -> Option<Culprit> {
+        let request = Request {
+            member: timed.member.map(|member| self.members[member].id),
+            shard: self.shard,
+            class: match timed.kind {
+                Kind::Get | Kind::Range if self.has_serializable_reads => Class::Local,
+                Kind::Get | Kind::Range | Kind::Renew => Class::Read,
+                _ => Class::Write,
+            },
+            span: span(&(timed.due_ns..timed.end_ns)),
+        };
+        dominant(request.span, |at_us| {
+            let at_member = || self.timeline.blame_at(&request, at_us).map(Culprit::Member);
+            let Some(stall) = self.own_stall(timed.thread, at_us as u64 * 1_000) else {
+                return at_member();
+            };
+            let own = Some(Culprit::Generator(stall.cause));
+            // Any other stall of the generator has passed while the request waited for the members anyway.
+            let has_delayed = [timed.sent_ns, timed.end_ns]
+                .iter()
+                .any(|ns| stall.span_ns.contains(ns));
+            match stall.cause {
+                Cause::Pause if self.have_members_paused(span(&stall.span_ns)) => {
+                    Some(Culprit::Machine)
+                }
+                _ if has_delayed => own,
+                // Members without a recording may have paused too.
+                Cause::Pause => at_member().or(own),
+                _ => at_member(),
+            }
+        })
+    }
+
+    fn own_stall(&self, thread: usize, at_ns: u64) -> Option<&Stall> {
+        let stalls = &self.stalls[&thread];
+        let next = stalls.get(stalls.partition_point(|stall| stall.span_ns.end <= at_ns));
+        next.filter(|stall| stall.span_ns.contains(&at_ns))
+    }
+
+    fn have_members_paused(&self, span: Span) -> bool {
+        let paused = self.recorded().filter(|member| {
+            let request = Request {
+                member: Some(member.id),
+                shard: None,
+                class: Class::Local,
+                span,
+            };
+            dominant(span, |at_us| self.timeline.blame_at(&request, at_us))
+                .is_some_and(|blame| blame.cause == Cause::Pause)
+        });
+        2 * paused.count() > self.recorded().count()
+    }
+
+    fn reason(&self, culprit: Option<Culprit>) -> Reason {
+        let own = |cause, text: &str| Reason {
+            cause,
+            member: None,
+            text: text.to_owned(),
+        };
+        match culprit {
+            None => own(Cause::Unknown, &self.timeline.text(None)),
+            Some(Culprit::Machine) => own(Cause::Pause, "a pause of the whole machine"),
+            Some(Culprit::Generator(Cause::Pause)) => {
+                own(Cause::Pause, "a pause of the generator or its machine")
+            }
+            Some(Culprit::Generator(Cause::Cpu)) => own(Cause::Cpu, "a CPU for the generator"),
+            Some(Culprit::Generator(cause)) => own(cause, "other work of the generator"),
+            Some(Culprit::Member(blame)) => Reason {
+                cause: blame.cause,
+                member: Some(self.timeline.name(blame.member)),
+                text: self.timeline.text(Some(blame)),
+            },
+        }
+    }
+}
+
+fn span(span_ns: &Range<u64>) -> Span {
+    Span {
+        begin_us: (span_ns.start / 1_000) as i64,
+        end_us: (span_ns.end / 1_000) as i64,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_stalls::Recording;
+
+    use super::super::slowest::tests::put;
+    use super::*;
+
+    const MS: u64 = 1_000_000;
+
+    /// Returns the spike of a put from 100 to 200 ms, with a stall of the generator and perhaps a pause of the member.
+    fn spike(sent_ms: u64, cause: Cause, stall_ms: Range<u64>, has_member_paused: bool) -> Spike {
+        let mut evidence = Evidence::default();
+        let (mut slowest, mut stalls) = (Slowest::default(), Stalls::default());
+        slowest.add(Timed {
+            sent_ns: sent_ms * MS,
+            ..put(100, 100)
+        });
+        stalls.kept.push(Stall {
+            cause,
+            span_ns: stall_ms.start * MS..stall_ms.end * MS,
+        });
+        evidence.add_thread(0, slowest, stalls);
+        let (id, name) = (Id(1), "m1".to_owned());
+        evidence.members.push(Witness {
+            name: name.clone(),
+            id,
+            has_recording: true,
+        });
+        let pause = kontiki_stalls::Stall::new(Cause::Pause, span(&(100 * MS..199 * MS)));
+        let stalls = Vec::from_iter(has_member_paused.then_some(pause));
+        evidence.timeline.add(
+            Recording {
+                id,
+                name,
+                now_us: 1_000_000,
+                stalls,
+                ..Recording::default()
+            },
+            0,
+        );
+        for (from_ms, latency_ms_max, text) in
+            [(0, 100, "long"), (0, 99, "short"), (200, 100, "later")]
+        {
+            evidence.coincidences.push(Coincidence {
+                between_ns: from_ms * MS..900 * MS,
+                latency_ns_max: latency_ms_max * MS,
+                text: text.into(),
+            });
+        }
+        evidence.tail(&[]).spikes.remove(0)
+    }
+
+    /// Goal: the generator gets the blame for a late send or receipt, and not for a stall that has delayed nothing.
+    #[test]
+    fn generator_or_member() {
+        for (sent_ms, cause, stall_ms, has_member_paused, expected) in [
+            (190, Cause::Cpu, 90..191, false, "a CPU for the generator"),
+            (
+                100,
+                Cause::Busy,
+                110..201,
+                false,
+                "other work of the generator",
+            ),
+            (
+                100,
+                Cause::Pause,
+                102..198,
+                false,
+                "a pause of the generator or its machine",
+            ),
+            (
+                100,
+                Cause::Pause,
+                102..198,
+                true,
+                "a pause of the whole machine",
+            ),
+            (100, Cause::Pause, 150..160, true, "a pause of m1"),
+            (100, Cause::Cpu, 110..190, true, "a pause of m1"),
+        ] {
+            let spike = spike(sent_ms, cause, stall_ms, has_member_paused);
+            assert_eq!(
+                (spike.reason.text.as_str(), spike.latency_ns),
+                (expected, 100 * MS)
+            );
+            assert!(spike.coincidences.is_empty());
+        }
+    }
+
+    /// Goal: metrics never make a cause. A spike mentions only events of its time and size.
+    #[test]
+    fn unknown_stays_unknown() {
+        let spike = spike(100, Cause::Cpu, 110..190, false);
+        assert_eq!(spike.reason.cause, Cause::Unknown);
+        assert_eq!(spike.coincidences, ["long"]);
+    }
+}

@@ -1,0 +1,194 @@
+//! Causes of the slowest requests: the advice, the slowest percent by cause, and the spikes over time.
+
+use std::cmp::Reverse;
+
+use kontiki_stalls::Cause;
+
+use super::{Run, Shown, curves};
+use crate::report::chart::{Axis, Line, LineChart, SERIES_COLOURS, Scale, Stroke};
+use crate::report::number::{listed, time};
+use crate::report::pairs::distinct;
+use crate::report::{Block, Chart, Unit};
+use crate::result::{OpResult, Reason, RunResult, Spike, Tail};
+
+/// Rows of one operation in the table of the slowest percent.
+const SHARES_MAX: usize = 4;
+/// Rows in the table of spikes.
+const SPIKE_ROWS_MAX: usize = 10;
+/// Runs with a chart: those with the highest spikes.
+const CHARTS_MAX: usize = 4;
+/// Causes with a colour of their own. One more colour is for all others, and grey is for the median.
+const COLOURS_MAX: usize = SERIES_COLOURS - 2;
+
+/// Says what the slowest requests have waited for, and what to do. Takes the run and operation with the highest p99.
+pub(super) fn advice(shown: &Shown<'_>) -> Option<Block> {
+    let rows = shown.rows(|run| run.tail.as_ref().zip(slowest_request(run)));
+    let (run, (tail, done)) = rows
+        .into_iter()
+        .max_by_key(|(_, (_, done))| done.latency.quantile_ns(0.99))?;
+    let main = tail
+        .slowest
+        .iter()
+        .find(|share| share.operation == done.name)?;
+    let mut text = format!(
+        "{}{:.0} % of the slowest {}s waited for {}. {}",
+        shown.prefix(run),
+        100.0 * main.share,
+        done.name,
+        main.reason.text,
+        remedy(run.result, tail, &main.reason)
+    );
+    if let Some((run, spike)) = highest_spikes(shown).first()
+        && (spike.reason != main.reason || !spike.coincidences.is_empty())
+    {
+        let place = if shown.single() {
+            String::new()
+        } else {
+            format!(" ({})", run.name)
+        };
+        text += &format!(
+            " The slowest request{place} took {}, and waited for {}.",
+            time(spike.latency_ns),
+            described(spike)
+        );
+    }
+    Some(Block::Text(text))
+}
+
+pub(super) fn table(shown: &Shown<'_>) -> Vec<Block> {
+    let rows = shown.rows(|run| {
+        let mut rows = Vec::new();
+        for shares in run
+            .tail
+            .iter()
+            .flat_map(|tail| tail.slowest.chunk_by(|a, b| a.operation == b.operation))
+        {
+            let (large, small) = shares.split_at(shares.len().min(SHARES_MAX));
+            rows.extend_from_slice(large);
+            for share in small {
+                let rest = rows.last_mut().expect("large shares come first");
+                "other causes".clone_into(&mut rest.reason.text);
+                rest.share += share.share;
+                rest.longest_ns = rest.longest_ns.max(share.longest_ns);
+            }
+        }
+        rows
+    });
+    let table = shown
+        .table(&rows)
+        .name("waited for", |(_, row)| row.reason.text.as_str())
+        .name("operation", |(_, row)| row.operation.as_str())
+        .number("share", |(_, row)| format!("{:.0} %", 100.0 * row.share))
+        .time("longest", |(_, row)| row.longest_ns);
+    Vec::from_iter((!rows.is_empty()).then(|| table.block()))
+}
+
+pub(super) fn spikes(shown: &Shown<'_>) -> Vec<Block> {
+    let all = highest_spikes(shown);
+    if all.is_empty() {
+        return Vec::new();
+    }
+    let mut runs = shown.rows(|run| run.tail.as_ref().filter(|tail| !tail.spikes.is_empty()));
+    runs.sort_by_key(|(_, tail)| Reverse(tail.spikes[0].latency_ns));
+    let mut coloured = distinct(all.iter().map(|(_, spike)| spike.reason.text.as_str()));
+    coloured.truncate(COLOURS_MAX);
+    let charts = runs
+        .iter()
+        .take(CHARTS_MAX)
+        .map(|(run, tail)| chart(shown, run, tail, &coloured));
+    let table = shown
+        .table(&all[..all.len().min(SPIKE_ROWS_MAX)])
+        .number("at", |(_, spike)| format!("{:.2} s", spike.at_seconds))
+        .time("latency", |(_, spike)| spike.latency_ns)
+        .name("operation", |(_, spike)| spike.operation.as_str())
+        .name("sent to", |(_, spike)| {
+            spike.sent_to.as_deref().unwrap_or("-")
+        })
+        .name("waited for", |(_, spike)| described(spike));
+    charts.chain([table.block()]).collect()
+}
+
+fn chart(shown: &Shown<'_>, run: &Run<'_>, tail: &Tail, coloured: &[&str]) -> Block {
+    let colour_of = |spike: &Spike| {
+        coloured
+            .iter()
+            .position(|text| *text == spike.reason.text)
+            .unwrap_or(COLOURS_MAX)
+    };
+    let dots = distinct(tail.spikes.iter().map(colour_of))
+        .into_iter()
+        .map(|colour| {
+            let own = tail
+                .spikes
+                .iter()
+                .filter(|spike| colour_of(spike) == colour);
+            Line {
+                name: coloured
+                    .get(colour)
+                    .copied()
+                    .unwrap_or("other causes")
+                    .to_owned(),
+                colour,
+                stroke: Stroke::Dots,
+                points: own
+                    .map(|spike| (spike.at_seconds, spike.latency_ns as f64))
+                    .collect(),
+            }
+        });
+    let median = slowest_request(run.result).map(|done| Line {
+        name: format!("{} p50", done.name),
+        colour: SERIES_COLOURS - 1,
+        stroke: Stroke::Dashed,
+        points: curves::medians(done, run.result.duration),
+    });
+    Block::Chart(Chart::Line(LineChart {
+        title: format!(
+            "{}Spikes over time, and what they waited for",
+            shown.prefix(run)
+        ),
+        note: None,
+        x: Axis::new("time", Unit::Seconds, Scale::Linear),
+        y: Axis::new("latency", Unit::Nanoseconds, Scale::Log),
+        lines: dots.chain(median).collect(),
+    }))
+}
+
+fn highest_spikes<'s, 'a>(shown: &'s Shown<'a>) -> Vec<(&'s Run<'a>, &'a Spike)> {
+    let mut all = shown.rows(|run| run.tail.iter().flat_map(|tail| &tail.spikes));
+    all.sort_by_key(|(_, spike)| Reverse(spike.latency_ns));
+    all
+}
+
+/// Returns the operation with the highest p99 among those with causes. Events have none.
+fn slowest_request(run: &RunResult) -> Option<&OpResult> {
+    let shares = &run.tail.as_ref()?.slowest;
+    let requests = run
+        .operations
+        .iter()
+        .filter(|done| shares.iter().any(|share| share.operation == done.name));
+    requests.max_by_key(|done| done.latency.quantile_ns(0.99))
+}
+
+fn described(spike: &Spike) -> String {
+    match &spike.coincidences[..] {
+        [] => spike.reason.text.clone(),
+        events => format!(
+            "{}; the metrics of those seconds show {}",
+            spike.reason.text,
+            listed(events)
+        ),
+    }
+}
+
+#[rustfmt::skip]
+fn remedy(run: &RunResult, tail: &Tail, reason: &Reason) -> &'static str {
+    let lacks_members = tail.recorded.len() < run.target.members as usize;
+    match (reason.cause, &reason.member) {
+        (Cause::Unknown, _) if tail.recorded.is_empty() => "No member has reported its stalls.",
+        (Cause::Unknown | Cause::Peer, _) if lacks_members => "Not all members have reported their stalls; check that --endpoints names each one.",
+        (Cause::Pause, None) => "Measure on a machine that is not throttled or shared.",
+        (Cause::Cpu, None) => "Give it a CPU or a host of its own.",
+        (Cause::Busy, None) => "Give it more --threads.",
+        (cause, _) => cause.remedy(),
+    }
+}
