@@ -3,6 +3,7 @@
 const assert = require("node:assert/strict");
 const { execFileSync } = require("node:child_process");
 const { after, before, describe, test } = require("node:test");
+const { setTimeout: pause } = require("node:timers/promises");
 const { chromium } = require("playwright-core");
 const { PATIENCE_MS, ctl, eventually, freePort, start } = require("./members.cjs");
 
@@ -23,6 +24,7 @@ after(() => browser.close());
 
 describe("the console", { concurrency: true }, () => {
   test("three members", { concurrency: 1 }, threeMembers);
+  test("a new page has the history", history);
   test("login and permissions, over TLS and with shards", logins);
   test("the policy, the metrics port and the flag", guards);
 });
@@ -198,6 +200,40 @@ async function threeMembers(t) {
 }
 
 /** @param {TestContext} t */
+async function history(t) {
+  const members = await start(t, ["<i>1", "<i>2"], "--election-timeout=5000");
+  const [member] = members;
+  assert(member);
+  const state = async (query = "") => (await fetch(`${member.url}/ui/state${query}`)).json();
+  await eventually(async () => {
+    for (const frozen of members) {
+      frozen.process.kill("SIGSTOP");
+      const put = call(member, "kv/put", { key: btoa("k") });
+      await pause(500);
+      frozen.process.kill("SIGCONT");
+      await put;
+    }
+    const { summary, stalls } = (await state("?history")).history ?? {};
+    assert.match(JSON.stringify(stalls), /a pause of <i>1/);
+    assert(summary.advice);
+  });
+  // From here on, only the history has writes.
+  const end = Date.now();
+  await eventually(async () => {
+    const { sample, history } = await state();
+    assert(sample.time_ms > end && !sample.write_ms && !history);
+  });
+  const { page, errors } = await open(member);
+  t.after(() => page.close());
+  assert.match(String(await card(page, "Write latency").locator("path.c0:not(.dots)").getAttribute("d")), /^M/);
+  // The cards outlast polls without a history.
+  for (let polls = 0; polls < 2; polls++) await page.waitForResponse(`${member.url}/ui/state`);
+  assert.match(String(await page.locator("main").textContent()), /Longest stalls.*a pause of <i>1/);
+  await shows(card(page, "Slowest requests"), /of the slowest requests waited for.*kontiki explain sees all members/);
+  assert.deepEqual(errors, []);
+}
+
+/** @param {TestContext} t */
 async function logins(t) {
   const [member] = await start(t, ["m1"], "--auto-tls", "--bcrypt-cost=4", "--shard-prefixes=/app/");
   assert(member);
@@ -226,6 +262,7 @@ async function logins(t) {
   };
   for (const headers of [undefined, { Authorization: "expired.1" }]) {
     assert.equal((await page.request.get(`${member.url}/ui/state`, { headers })).status(), 401);
+    assert.equal((await page.request.get(`${member.url}/ui/state?history`, { headers })).status(), 401);
   }
   await logIn("ann", "wrong");
   await shows(page.getByRole("alert"), "invalid user ID or password");

@@ -9,6 +9,7 @@ use kontiki_engine::shard::event::{Identity, Member};
 use kontiki_engine::shard::figures::Figures;
 use kontiki_etcd::api::pb::etcdserverpb::ResponseHeader;
 use kontiki_etcd::api::{cluster, maintenance};
+use kontiki_stalls::{Id, SECONDS_MAX, Timeline};
 use serde_json::{Value, json};
 
 use super::advice::conclusion::{Conclusion, Present};
@@ -28,6 +29,8 @@ pub(crate) struct Gathered {
     pub(crate) complaint: Option<String>,
     pub(crate) wall: Duration,
     pub(crate) prefixes: Vec<String>,
+    /// Set for `/ui/state?history`, which costs too much for each poll.
+    pub(crate) wants_history: bool,
 }
 
 /// State that all browsers share. Only background threads take its locks.
@@ -81,6 +84,7 @@ impl Console {
             "timeout_source": root.timeouts.source.to_string(),
             "delays": delays(&facts.metrics, own),
             "elections": self.elections(),
+            "history": gathered.wants_history.then(|| history(&facts, metrics)),
             "sample": metrics.last_second(),
         }))
     }
@@ -142,6 +146,18 @@ fn members(facts: &Facts, root: &Figures) -> Value {
         })
     });
     rows.collect()
+}
+
+/// Returns the samples, slow requests and stalls of this member's last ten minutes.
+fn history(facts: &Facts, metrics: &Metrics) -> Value {
+    let recording = metrics.recording(SECONDS_MAX);
+    let (samples, now_us) = (recording.seconds.clone(), recording.now_us);
+    let mut timeline = Timeline::default();
+    timeline.add(recording, 0);
+    for member in &facts.members {
+        timeline.set_name(Id(member.id), &member.name);
+    }
+    json!({"samples": samples, "summary": timeline.summary(), "stalls": timeline.incidents(now_us)})
 }
 
 /// Returns the table and the conclusion of `kontiki tune` for this member alone.

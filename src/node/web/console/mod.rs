@@ -29,7 +29,7 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
 
 /// Name below `/ui/`, type and text of each file.
 #[rustfmt::skip]
-const FILES: [(&str, &str, &str); 11] = [
+const FILES: [(&str, &str, &str); 12] = [
     ("", HTML, include_str!("assets/index.html")),
     ("console.css", "text/css; charset=utf-8", include_str!("assets/console.css")),
     ("icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
@@ -38,6 +38,7 @@ const FILES: [(&str, &str, &str); 11] = [
     ("dom.js", SCRIPT, include_str!("assets/dom.js")),
     ("text.js", SCRIPT, include_str!("assets/text.js")),
     ("overview.js", SCRIPT, include_str!("assets/overview.js")),
+    ("stalls.js", SCRIPT, include_str!("assets/stalls.js")),
     ("timeouts.js", SCRIPT, include_str!("assets/timeouts.js")),
     ("usage.js", SCRIPT, include_str!("assets/usage.js")),
     ("keys.js", SCRIPT, include_str!("assets/keys.js")),
@@ -100,6 +101,7 @@ async fn state_page(
         complaint: pages.check(Check::NonLearner).await.err(),
         wall: edge.clock.wall(),
         prefixes: edge.config.prefixes.texts().to_vec(),
+        wants_history: request.query == Some("history"),
     };
     let (console, metrics) = (Arc::clone(console), Arc::clone(&edge.config.metrics));
     match SCRAPES.run(move || console.state(gathered, &metrics)).await {

@@ -28,6 +28,12 @@
  *   lacks_samples: boolean}} delays
  * @property {Election[]} elections
  * @property {Sample | null} sample
+ * @property {History | null} history Only on request.
+ *
+ * @typedef {object} History The member's last ten minutes.
+ * @property {Sample[]} samples
+ * @property {{calls: number, slowest: (Wait & {percent: number})[], advice: string | null}} summary
+ * @property {(Wait & {age_seconds: number})[]} stalls
  *
  * @typedef {object} Member
  * @property {string} id
@@ -56,6 +62,7 @@
  * @property {number | null} sync_ms
  * @property {number[]} core_loads
  *
+ * @typedef {{text: string, longest_ms: number}} Wait
  * @typedef {{fact: string, advice: string}} Finding
  * @typedef {{id: string, samples: number, ms: (number | null)[]}} Delay
  *
@@ -96,9 +103,10 @@ function authorization() {
   return token ? { Authorization: token } : {};
 }
 
-/** @returns {Promise<State>} */
-export function fetchState() {
-  return request("/ui/state", { headers: authorization(), signal: AbortSignal.timeout(STATE_TIMEOUT_MS) });
+/** @param {boolean} withHistory @returns {Promise<State>} */
+export function fetchState(withHistory) {
+  const path = withHistory ? "/ui/state?history" : "/ui/state";
+  return request(path, { headers: authorization(), signal: AbortSignal.timeout(STATE_TIMEOUT_MS) });
 }
 
 /** Makes a call through the JSON gateway. @param {"kv/range" | "kontiki/usage"} path @param {object} message */

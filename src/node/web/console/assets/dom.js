@@ -66,6 +66,11 @@ export function failure(error, remedy) {
   return notice("problem", "The request failed", error instanceof Error ? error.message : String(error));
 }
 
+/** Returns a text with its parts between backticks as code. @param {string} text */
+export function withCode(text, prefix = "") {
+  return text.split("`").map((part, index) => (index % 2 ? html("code", {}, prefix + part) : part));
+}
+
 /** @param {string} text */
 export const empty = (text) => html("p", "empty", text);
 

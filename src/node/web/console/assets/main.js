@@ -9,6 +9,7 @@ import { timeoutsView } from "./timeouts.js";
 import { usageView } from "./usage.js";
 
 const POLL_INTERVAL_MS = 500;
+const HISTORY_INTERVAL_MS = 15_000;
 
 /** @type {Map<string, (parameters: URLSearchParams, state: State) => View>} */
 const VIEWS = new Map([
@@ -27,6 +28,8 @@ let state;
 let view;
 /** @type {Sample[]} */
 let samples = [];
+/** Time from which a poll asks for the history, by performance.now. */
+let historyDue = 0;
 
 function openView() {
   if (!state) return;
@@ -40,7 +43,10 @@ function openView() {
 
 /** @param {State} fresh */
 function showState(fresh) {
-  state = fresh;
+  state = { ...fresh, history: fresh.history ?? state?.history ?? null };
+  const recorded = fresh.history?.samples ?? [];
+  // Only this page has the samples from before a restart of the member.
+  samples = samples.filter(({ time_ms }) => time_ms < (recorded[0]?.time_ms ?? Infinity)).concat(recorded);
   const { sample, time_ms: now, problems, warnings } = state;
   if (sample && sample.time_ms !== samples.at(-1)?.time_ms) samples.push(sample);
   samples = samples.filter(({ time_ms }) => Math.abs(now - time_ms) <= CHART_SPAN_MS);
@@ -56,7 +62,7 @@ function showState(fresh) {
 
 /** Removes all data from the page. */
 function showLogin() {
-  [state, view, samples] = [undefined, undefined, []];
+  [state, view, samples, historyDue] = [undefined, undefined, [], 0];
   document.title = "Kontiki";
   find("main").replaceChildren();
   show(find("#status"));
@@ -67,8 +73,10 @@ async function poll() {
   /** @type {Node | undefined} */
   let outage;
   let needsLogin = false;
+  const withHistory = performance.now() >= historyDue;
+  if (withHistory) historyDue = performance.now() + HISTORY_INTERVAL_MS;
   try {
-    showState(await fetchState());
+    showState(await fetchState(withHistory));
   } catch (error) {
     needsLogin = error instanceof CallError && error.status === 401;
     if (needsLogin) {

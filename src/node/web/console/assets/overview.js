@@ -1,11 +1,12 @@
-// The overview: problems with their remedies, totals, members, and charts of the last two minutes.
+// The overview: problems with their remedies, totals, members, and the charts and stalls of the last ten minutes.
 
 /** @import { Finding, Member, Sample, State, View } from "./api.js" */
 import { consoleUrl, memberName } from "./api.js";
-import { badge, bar, card, html, notice, show, svg, table } from "./dom.js";
-import { byName, count, duration, percent, short, size } from "./text.js";
+import { badge, bar, card, html, notice, show, svg, table, withCode } from "./dom.js";
+import { stallCards } from "./stalls.js";
+import { ago, byName, count, duration, percent, short, size } from "./text.js";
 
-export const CHART_SPAN_MS = 120_000;
+export const CHART_SPAN_MS = 600_000;
 /** A chart begins with this span, and grows with its samples. */
 const CHART_SPAN_MS_MIN = 30_000;
 /** Samples that are further apart get no line between them. */
@@ -27,7 +28,7 @@ export function overviewView() {
       show(parts.findings, ...problems, ...state.warnings.map((warning) => finding("warning", warning)));
       show(parts.tiles, ...tiles(state));
       show(parts.members, members(state, isSilent));
-      show(chartGrid, ...charts(state, samples));
+      show(chartGrid, ...charts(state, samples), ...stallCards(state));
     },
   };
 }
@@ -35,7 +36,7 @@ export function overviewView() {
 /** @param {"problem" | "warning"} kind @param {Finding} finding */
 function finding(kind, { fact, advice }) {
   // The advice names subcommands of kontiki ctl between backticks.
-  const parts = advice.split("`").map((part, index) => (index % 2 ? html("code", {}, `kontiki ctl ${part}`) : part));
+  const parts = withCode(advice, "kontiki ctl ");
   const title = fact.replace(/^it /, "This member ").replace(/^its /, "This member's ");
   return notice(kind, title.charAt(0).toUpperCase() + title.slice(1), ...parts);
 }
@@ -183,7 +184,7 @@ function chart({ now, member, samples }, title, lines, format, topMin = 0.1) {
       "plot",
       html("div", "y-axis", ...labels([format(top), format(top / 2), "0"])),
       svg("svg", box, grid, ...paths.reverse()),
-      html("div", "x-axis", ...labels([`${Math.round(span / 1000)} s ago`, "now"])),
+      html("div", "x-axis", ...labels([ago(span / 1000), "now"])),
       values.length === 0 && html("span", "idle", last ? "No activity" : "Measuring…"),
     ),
   );

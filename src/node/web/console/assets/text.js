@@ -27,6 +27,10 @@ export function duration(ms) {
   return ms >= 1 || ms === 0 ? `${precise.format(ms)} ms` : `${precise.format(ms * 1000)} µs`;
 }
 
+/** @param {number} seconds */
+export const ago = (seconds) =>
+  seconds < 120 ? `${Math.round(seconds)} s ago` : `${Math.round(seconds / 60)} min ago`;
+
 /** @param {number | string} [bytes] */
 export function size(bytes = 0) {
   const power = Math.min(5, Math.floor(Math.log10(Math.max(1, Number(bytes))) / 3));

@@ -2,7 +2,7 @@
 
 /** @import { Delay, Election, State, View } from "./api.js" */
 import { consoleUrl, memberName } from "./api.js";
-import { card, empty, html, show, svg, table } from "./dom.js";
+import { card, empty, html, show, svg, table, withCode } from "./dom.js";
 import { byName, count, duration } from "./text.js";
 
 const QUANTILES = ["p50", "p99", "p99.99"];
@@ -90,9 +90,13 @@ function advice(state) {
     return section(html("p", {}, "Only a leader measures round trips. ", link));
   }
   if (!advice) return section(html("p", {}, "The delays are too long for any timeout. Fix the slowest disk or link."));
-  const sentence = advice.split("`").map((part, at) => (at % 2 ? html("code", {}, part) : part));
   return section(
-    html("p", {}, ...sentence, lacks_samples && " There are few samples so far, so rare stalls may be missing."),
+    html(
+      "p",
+      {},
+      ...withCode(advice),
+      lacks_samples && " There are few samples so far, so rare stalls may be missing.",
+    ),
     html("p", "note", html("code", {}, "kontiki tune --apply"), " asks all members, and follows this advice."),
   );
 }
