@@ -3,9 +3,15 @@
 use kontiki_engine::base::advice::Advice;
 use kontiki_node::observe::advice::metrics::Metrics;
 use kontiki_node::observe::advice::timeouts::{Delays, SHARES};
+use kontiki_stalls::Incident;
 use serde_json::{Value, json};
 
-pub(super) fn report(pages: &[(String, Metrics)], delays: &Delays, advice: &Advice) -> Value {
+pub(super) fn report(
+    pages: &[(String, Metrics)],
+    delays: &Delays,
+    stalls: Option<&[Incident]>,
+    advice: &Advice,
+) -> Value {
     let members = pages.iter().map(|(endpoint, page)| {
         json!({
             "endpoint": endpoint,
@@ -23,6 +29,7 @@ pub(super) fn report(pages: &[(String, Metrics)], delays: &Delays, advice: &Advi
         "members": Value::from_iter(members),
         "delays": Value::from_iter(rows),
         "recent": delays.recent,
+        "stalls": stalls,
         "advice": {"heartbeat_ms": advice.heartbeat_ms, "election_ms": advice.election_ms},
         "lacks_samples": delays.lacks_samples(),
     })

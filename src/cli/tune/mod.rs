@@ -4,6 +4,7 @@
 
 mod json;
 mod prove;
+mod stalls;
 mod text;
 
 use std::io;
@@ -60,11 +61,19 @@ pub(crate) enum Error {
 
 pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
     let flags = &arguments.flags;
-    let pages = scrape(flags)?;
+    let members = flags.anonymous_client()?.split(false);
+    let mut members = members.map_err(Failure::from)?;
+    let pages = scrape(&mut members)?;
+    members.retain(|member| {
+        pages
+            .iter()
+            .any(|(endpoint, _)| endpoint == member.endpoint())
+    });
     let delays = read_delays(&pages)?;
+    let stalls = stalls::limiting(&mut members, &pages, &delays);
     let advice = delays.advice();
     if flags.write_out != Format::Json {
-        text::print(&pages, &delays, advice.as_ref());
+        text::print(&pages, &delays, stalls.as_deref(), advice.as_ref());
     }
     let advice = advice.ok_or(Error::TooSlow)?;
     let present = Present::read(&Vec::from_iter(pages.iter().map(|(_, page)| page)));
@@ -77,7 +86,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
         if applies {
             timeouts::commit(flags, policy, false)?;
         }
-        let mut report = json::report(&pages, &delays, &advice);
+        let mut report = json::report(&pages, &delays, stalls.as_deref(), &advice);
         report["keep"] = measured.is_none().then_some(estimate.keeps).into();
         report["conclusion"] = measured.unwrap_or(estimate.sentence).into();
         report["applied"] = applies.into();
@@ -120,7 +129,7 @@ fn read_delays(pages: &[(String, Metrics)]) -> Result<Delays, Error> {
 }
 
 /// Returns the endpoints that respond, with their metrics. Fails unless they are a majority.
-fn scrape(flags: &Flags) -> Result<Vec<(String, Metrics)>, Error> {
+fn scrape(members: &mut [Client]) -> Result<Vec<(String, Metrics)>, Error> {
     let read = |client: &mut Client| {
         let endpoint = client.endpoint().to_owned();
         match client.page("/metrics") {
@@ -132,8 +141,7 @@ fn scrape(flags: &Flags) -> Result<Vec<(String, Metrics)>, Error> {
             Err(failure) => Err(Error::Scrape(endpoint, failure.into())),
         }
     };
-    let members = flags.anonymous_client()?.split(false);
-    let results = in_parallel(&mut members.map_err(Failure::from)?, read);
+    let results = in_parallel(members, read);
     if 2 * results.iter().flatten().count() <= results.len() {
         return results.into_iter().collect();
     }

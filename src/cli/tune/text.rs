@@ -3,10 +3,16 @@
 use kontiki_engine::base::advice::Advice;
 use kontiki_node::observe::advice::metrics::Metrics;
 use kontiki_node::observe::advice::timeouts::{Delays, SHARES};
+use kontiki_stalls::Incident;
 
 use crate::terminal::output::say;
 
-pub(super) fn print(pages: &[(String, Metrics)], delays: &Delays, advice: Option<&Advice>) {
+pub(super) fn print(
+    pages: &[(String, Metrics)],
+    delays: &Delays,
+    stalls: Option<&[Incident]>,
+    advice: Option<&Advice>,
+) {
     print_in_force(pages);
     print_table(delays);
     match delays.commit_ms() {
@@ -15,6 +21,9 @@ pub(super) fn print(pages: &[(String, Metrics)], delays: &Delays, advice: Option
     }
     if let Some(recent) = &delays.recent {
         say!("\n{recent}");
+    }
+    if let Some(stalls) = stalls {
+        print_stalls(stalls);
     }
     let Some(advice) = advice else {
         return;
@@ -25,6 +34,24 @@ pub(super) fn print(pages: &[(String, Metrics)], delays: &Delays, advice: Option
             "Rare stalls may be missing so far, so the advice is at least 250 ms. Run this again after the cluster has served its usual load for ten minutes."
         );
     }
+}
+
+fn print_stalls(stalls: &[Incident]) {
+    let Some(longest) = stalls.first() else {
+        return say!(
+            "\nThe longest delay limits the timeout, but no recorded stall explains it. Look for lost packets."
+        );
+    };
+    say!("\nStalls that limit the timeout:");
+    for stall in stalls {
+        let (ms, age, text) = (
+            stall.longest_ms,
+            stall.age_seconds,
+            stall.text.escape_debug(),
+        );
+        say!("{ms:10.1} ms  waiting for {text}, {age:.0} s ago");
+    }
+    say!("{}", longest.cause.remedy());
 }
 
 fn print_in_force(pages: &[(String, Metrics)]) {

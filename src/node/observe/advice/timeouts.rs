@@ -30,7 +30,7 @@ pub struct Delays {
 /// Highest figures among the leaders of all shards.
 #[derive(Default, serde::Serialize)]
 pub struct Recent {
-    seconds: f64,
+    pub seconds: f64,
     round_trip_ms_usual: f64,
     round_trip_ms_longest: f64,
     sync_ms_longest: f64,
@@ -103,6 +103,25 @@ impl Delays {
     /// Returns `None` if no valid timeout is long enough.
     #[must_use]
     pub fn advice(&self) -> Option<Advice> {
+        Advice::new(self.latencies())
+    }
+
+    /// Returns the longest round trip or sync, if the advice would be shorter without such delays.
+    #[must_use]
+    pub fn limiting_ms(&self) -> Option<f64> {
+        let all = self.latencies();
+        let usual = Advice::new(Latencies {
+            round_trip_ms_tail: 0.0,
+            sync_ms_tail: 0.0,
+            ..all
+        })?;
+        let limits = self
+            .advice()
+            .is_none_or(|advice| advice.election_ms > usual.election_ms);
+        limits.then_some(all.round_trip_ms_tail.max(all.sync_ms_tail))
+    }
+
+    fn latencies(&self) -> Latencies {
         let [round_trip_ms_usual, round_trip_ms_tail, sync_ms_tail] = match &self.recent {
             Some(recent) => [
                 recent.round_trip_ms_usual,
@@ -115,7 +134,7 @@ impl Delays {
                 slowest(&self.disks, TAIL),
             ],
         };
-        Advice::new(Latencies {
+        Latencies {
             round_trip_ms_usual,
             round_trip_ms_tail,
             sync_ms_tail,
@@ -125,7 +144,7 @@ impl Delays {
             } else {
                 self.retransmission_ms
             },
-        })
+        }
     }
 
     /// Returns whether the measurement may have missed rare stalls.

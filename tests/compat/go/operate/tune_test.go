@@ -12,6 +12,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"kontiki/tests/member"
 )
@@ -126,6 +127,47 @@ func TestElectionAfterSilence(t *testing.T) {
 	second.Signal(syscall.SIGSTOP)
 	defer second.Signal(syscall.SIGCONT)
 	awaitSeries(t, first, silence, 1, 1)
+}
+
+// TestTuneNamesStalls: a pause of the leader or of its majority limits the timeout. That of a spare follower does not.
+func TestTuneNamesStalls(t *testing.T) {
+	t.Parallel()
+	members := member.Cluster(t, member.Subject(t), 3)
+	changeTimeouts(t, members[0], "set --heartbeat-interval=100 --election-timeout=50000")
+	for _, m := range members {
+		awaitSeries(t, m, "kontiki_election_timeout_milliseconds", 50000, 50000)
+	}
+	leader := awaitLeader(t, members)
+	followers := slices.DeleteFunc(slices.Clone(members), func(m *member.Member) bool { return m == leader })
+	client, ctx := connect(t, leader)
+	names := map[string]string{}
+	for _, m := range member.Must(client.MemberList(ctx)).Members {
+		names[m.PeerURLs[0]] = m.Name
+	}
+	pause := func(m *member.Member, length time.Duration) {
+		m.Signal(syscall.SIGSTOP)
+		time.Sleep(length)
+		m.Signal(syscall.SIGCONT)
+	}
+	// Pauses grow until they are among the longest delays, which a busy machine may have caused.
+	pauseUntilNamed := func(m *member.Member, format, want string) (out string) {
+		var length time.Duration
+		member.Await(t, func() error {
+			length += time.Second
+			pause(m, length)
+			if out, _ = output(t, m.Kind.Binary, "tune", "-w", format, "--endpoints", leader.Address); !strings.Contains(out, want+names[m.PeerURL]) {
+				return errors.New(out)
+			}
+			return nil
+		})
+		return out
+	}
+	pause(followers[0], 2*time.Second)
+	if out := pauseUntilNamed(leader, "simple", "waiting for a pause of "); strings.Contains(out, "a pause of "+names[followers[0].PeerURL]) {
+		t.Error(out)
+	}
+	followers[0].Kill(t)
+	pauseUntilNamed(followers[1], "json", `"text":"a pause of `)
 }
 
 // TestConsoleAdvice: like `tune`, the console of a new leader keeps an adaptive timeout.

@@ -1,0 +1,56 @@
+//! Stalls that limit the advised timeout, from the recordings of the members.
+
+use kontiki_node::client::Client;
+use kontiki_node::observe::advice::metrics::Metrics;
+use kontiki_node::observe::advice::timeouts::Delays;
+use kontiki_stalls::{Cause, Class, Id, Incident, Request, Span};
+
+use crate::connect::stalls::Recordings;
+
+/// Causes that delay heartbeats or syncs. Jobs of several turns do not.
+const CAUSES: [Cause; 4] = [Cause::Pause, Cause::Cpu, Cause::LongTurn, Cause::Disk];
+
+/// Returns the stalls from the longest down, or `None` if no long delay decides the advice or no member has a recording.
+pub(super) fn limiting(
+    members: &mut [Client],
+    pages: &[(String, Metrics)],
+    delays: &Delays,
+) -> Option<Vec<Incident>> {
+    let (delay_ms, seconds) = (delays.limiting_ms()?, delays.recent.as_ref()?.seconds);
+    let recordings = Recordings::fetch(members, (seconds + 1.0) as usize)?;
+    let ids = pages.iter().filter_map(|(_, page)| leader_id(page));
+    let leaders = Vec::from_iter(ids.map(|id| recordings.timeline.name(id)));
+    let mut stalls = recordings.timeline.incidents(recordings.now_us);
+    stalls.retain(|stall| {
+        // Without writes, a leader records no wait for a member that is down. Then only the length tells.
+        let may_be_needed = !recordings.missing.is_empty() && stall.longest_ms <= 2.0 * delay_ms;
+        CAUSES.contains(&stall.cause)
+            && stall.longest_ms >= delay_ms / 2.0
+            && (leaders.contains(&stall.member)
+                || may_be_needed
+                || has_delayed_majority(&recordings, stall))
+    });
+    Some(stalls)
+}
+
+fn leader_id(page: &Metrics) -> Option<Id> {
+    let id = page.label("etcd_server_id", "server_id")?.to_owned();
+    Id::try_from(id)
+        .ok()
+        .filter(|_| page.sum("etcd_server_is_leader") > Some(0.0))
+}
+
+/// Returns whether a write would have waited for a follower's stall. It does not wait for a spare follower.
+fn has_delayed_majority(recordings: &Recordings, stall: &Incident) -> bool {
+    let end_us = recordings.now_us - (stall.age_seconds * 1e6) as i64;
+    let begin_us = end_us - (stall.longest_ms * 1e3) as i64;
+    let write = Request {
+        member: None,
+        shard: None,
+        class: Class::Write,
+        span: Span { begin_us, end_us },
+    };
+    let timeline = &recordings.timeline;
+    let blame = timeline.blame_at(&write, begin_us.midpoint(end_us));
+    blame.is_some_and(|blame| timeline.name(blame.member) == stall.member)
+}
