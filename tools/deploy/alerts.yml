@@ -69,7 +69,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} sees many elections{{ with $labels.shard }} in shard {{ . }}{{ end }}. Check disks and network, or raise --election-timeout."
+          summary: "{{ $labels.instance }} sees many elections{{ with $labels.shard }} in shard {{ . }}{{ end }}. Check disks and network, or run kontiki tune."
       - alert: KontikiSlowDisk
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m])) > 0.1
         for: 10m

@@ -122,7 +122,7 @@ tests:
         eval_time: 6m
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
-            exp_annotations: {summary: "a sees many elections. Check disks and network, or raise --election-timeout."}
+            exp_annotations: {summary: "a sees many elections. Check disks and network, or run kontiki tune."}
   - name: slow syncs
     interval: 1m
     input_series:
