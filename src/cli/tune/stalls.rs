@@ -22,13 +22,9 @@ pub(super) fn limiting(
     let leaders = Vec::from_iter(ids.map(|id| recordings.timeline.name(id)));
     let mut stalls = recordings.timeline.incidents(recordings.now_us);
     stalls.retain(|stall| {
-        // Without writes, a leader records no wait for a member that is down. Then only the length tells.
-        let may_be_needed = !recordings.missing.is_empty() && stall.longest_ms <= 2.0 * delay_ms;
         CAUSES.contains(&stall.cause)
             && stall.longest_ms >= delay_ms / 2.0
-            && (leaders.contains(&stall.member)
-                || may_be_needed
-                || has_delayed_majority(&recordings, stall))
+            && (leaders.contains(&stall.member) || has_delayed_majority(&recordings, stall))
     });
     Some(stalls)
 }

@@ -177,13 +177,17 @@ impl Waits {
     }
 
     fn report_open(&self, shard: &Shard, now: Instant) {
+        let raft = shard.raft();
         let open = |cause, peer, since: Option<Instant>| {
             let since = since.filter(|since| now.since(*since) >= OPEN_WAIT_MIN);
             report(shard, cause, peer, since, now);
         };
         open(Cause::Disk, None, self.disk.since());
         for (id, probe) in &self.followers {
-            open(Cause::Peer, Some(*id), probe.since());
+            // Without writes, a follower that is down lacks no entry. Reads cannot count on it either.
+            let heard = raft.progress(*id).map(|progress| progress.last_heard);
+            let silent = heard.filter(|heard| now.since(*heard) > raft.silence_max());
+            open(Cause::Peer, Some(*id), probe.since().or(silent));
         }
         if let Some((job, since)) = self.job {
             open(cause_of(job), None, Some(since));
