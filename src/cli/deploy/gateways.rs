@@ -334,12 +334,17 @@ impl<'a> Client<'a> {
     /// `ca.crt` goes last, because it tells a repeated run that the host is done.
     fn certify(&self) -> Result<(), Error> {
         let certificates = &self.deployment.certificates;
-        let (own, ca) = (
-            quote(&certificates.gateway(self.host)?),
-            quote(&certificates.clients.pem),
-        );
+        let mut calls = String::from("drop_previous\n");
+        // A retired host gets no valid key.
+        if !self.host.retired {
+            calls += &format!(
+                "put {CERTIFICATE_PATH} {}\n",
+                quote(&certificates.gateway(self.host)?)
+            );
+        }
         self.run(&format!(
-            "drop_previous\nput {CERTIFICATE_PATH} {own}\nput {CA_PATH} {ca}"
+            "{calls}put {CA_PATH} {}",
+            quote(&certificates.clients.pem)
         ))
     }
 

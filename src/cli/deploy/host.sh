@@ -166,13 +166,19 @@ keep_previous() {
     mv -T $previous.new $previous
 }
 
+restore_member() {
+    [ -d $previous ] || fail "$previous is missing"
+    touch $etc/changed
+    [ -e $previous/kontiki-backup.timer ] || remove_backup_schedule
+    [ -e $previous/kontiki-follower.service ] || remove_follower
+    restore_previous
+}
+
 restore_previous() {
     [ -d $previous ] || fail "$previous is missing"
     touch $etc/changed
     # dpkg still lists the new package, so the next run must install again.
     [ "$(cat $etc/package 2>&1)" = "$(cat $previous/package 2>&1)" ] || rm -f $etc/package
-    [ -e $previous/kontiki-backup.timer ] || remove_backup_schedule
-    [ -e $previous/kontiki-follower.service ] || remove_follower
     for file in $all_files $package_files; do
         if [ -e "$previous/${file##*/}" ]; then
             cp -p "$previous/${file##*/}" "$file.new"

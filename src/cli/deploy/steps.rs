@@ -121,7 +121,7 @@ impl Deployment<'_> {
         let start = if restarts { "start" } else { "" };
         let outcome = self
             .ssh(host)
-            .run(&format!("restore_previous\n{start}\ndrop_previous"));
+            .run(&format!("restore_member\n{start}\ndrop_previous"));
         match outcome.and_then(|_| self.cluster.await_member(host)) {
             Ok(()) => Error::RolledBack(host.name.clone(), cause.into()),
             Err(error) => Error::Rollback(cause.into(), error.into()),

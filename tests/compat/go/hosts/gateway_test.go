@@ -57,7 +57,10 @@ func TestGatewayAfterFailedRuns(t *testing.T) {
 	s.apply()
 	bad := *s
 	bad.more += "\n  settings: {metrics-addr: '127.0.0.1:22'}"
+	const operatorsFile = "/etc/systemd/system/kontiki-backup.service"
+	hosts[1].run("touch " + operatorsFile)
 	bad.fails("app runs with its previous files")
+	hosts[1].run("test -e " + operatorsFile)
 	contains(t, member.Must(s.try("--apply")), "the gateway serves", "Nothing to do for the client hosts")
 
 	member.Must(0, os.RemoveAll(s.pki("")))
