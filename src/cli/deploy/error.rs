@@ -174,6 +174,10 @@ pub(crate) enum Error {
         "{0} has no log to recover from; mount its disk, name another survivor, or use --restore"
     )]
     NoLog(String),
+    #[error(
+        "the log disk is missing on {0}, and may have newer writes; mount it. To recover without those writes, add --rejoin {0}"
+    )]
+    LogDisk(String),
     #[error("{0} has a newer log; use --recover {0}")]
     NewerLog(String),
     #[error(

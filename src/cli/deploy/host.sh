@@ -51,8 +51,7 @@ survey() {
     if [ -e /usr/bin/kontiki ] || [ -e $etc/package ]; then echo installed; fi
     if [ -e /usr/bin/kontiki ] && [ -e $etc/package ]; then echo "package $(cat $etc/package)"; fi
     if [ -e $state/data/identity ] && [ -L $state/data/log ] && [ ! -d $state/data/log/shard-0 ]; then
-        # Data without its log counts as lost.
-        echo started
+        printf '%s\n' started no-log
     elif [ -d $state/data ] && [ -n "$(ls --ignore log $state/data)" ]; then
         echo data
     fi
@@ -135,6 +134,7 @@ own_logs() {
 
 # link_new_log DIRECTORY: without a log disk, only removes the link of an earlier attempt.
 link_new_log() {
+    if [ -L "$1/log" ]; then rmdir "$(readlink "$1/log")" 2>/dev/null || true; fi
     rm -f "$1/log"
     [ -n "$log_disk" ] || return 0
     prepare_log_disk
@@ -143,6 +143,17 @@ link_new_log() {
     as_member mkdir -p --mode 700 "$1"
     as_member ln -s "$log" "$1/log"
     sync "$logs" "$log_disk" "$1" $state
+}
+
+# delete_logs DIRECTORY...: deletes the logs that these link to. Any other log may belong to data that is kept or unmounted.
+delete_logs() {
+    for directory; do
+        log=$(readlink "$directory/log") || continue
+        case "$log" in /*/log-*Z-????) ;; *) continue ;; esac
+        [ -d "$log" ] || mountpoint --quiet "${log%/kontiki/*}" ||
+            fail "cannot delete the log $log; mount its disk. If that disk is lost, remove the link $directory/log"
+        rm -rf "$log"
+    done
 }
 
 # log_flag DIRECTORY
@@ -381,8 +392,13 @@ list_archive() {
     as_member timeout --verbose 120 /usr/bin/kontiki restore --list $(json_flag restore) "$@"
 }
 
-clear_staging() {
+delete_staging() {
+    delete_logs $staging $staging/data $staging/superseded
     rm -rf $staging
+}
+
+clear_staging() {
+    delete_staging
     install --directory --mode 700 --owner kontiki --group kontiki $state $staging
 }
 
@@ -438,7 +454,7 @@ stage() {
     if [ -e $staged ]; then mv -T $staged $staging/superseded; fi
     mv -T $staging/data $staged
     sync $state
-    rm -rf $staging
+    delete_staging
 }
 
 # activate VARIABLES
@@ -470,13 +486,9 @@ uninstall() {
 }
 
 delete_data() {
-    # Older data may have its log on another disk, and lost data leaves a log without a link.
-    for link in $state/data/log $state/data-until-*/log; do
-        log=$(readlink "$link") || continue
-        case "${log##*/}" in log-*Z-????) rm -rf -- "$log" ;; esac
-    done
-    [ -z "$log_disk" ] || rm -rf "$logs"/log-*Z-????
-    rm -rf $state/data $state/data-until-* $staging $staged
+    delete_staging
+    delete_logs $state/data-until-* $staged $state/data
+    rm -rf $state/data $state/data-until-* $staged
     delete_marks
 }
 

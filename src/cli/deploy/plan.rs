@@ -29,7 +29,9 @@ pub(super) struct Facts {
     /// Whether a member has run here, even if its data is gone.
     pub(super) has_started: bool,
     pub(super) has_data: bool,
-    /// Whether a recovery gives up this data, because it is of another cluster and `--rejoin` names the host.
+    /// Whether the host has a data directory, but not its log disk. `has_data` is then false.
+    pub(super) lacks_log: bool,
+    /// Whether a recovery gives up this data: `--rejoin` names the host, and it has another cluster or no log.
     pub(super) is_abandoned: bool,
     pub(super) is_running: bool,
     /// Whether the member completes a linearizable read.
@@ -181,6 +183,7 @@ impl<'a> Plan<'a> {
             .or(staged(hosts))
             .ok_or_else(|| Error::NoLog(name.into()))?;
         if facts.has_data {
+            check_logs(hosts)?;
             plan.check_all(hosts, Install);
             plan.together(&survivors, &[Stop]);
             plan.push(first, &[Stage]);
@@ -260,9 +263,9 @@ impl<'a> Plan<'a> {
             .collect();
         let mut changes = Vec::new();
         for &(host, facts) in hosts {
-            let needed = needs(host, facts).ok_or_else(|| match facts.has_data {
-                true => Error::DataStale(host.name.clone(), rejoining.join(",")),
-                false => Error::DataLost(host.name.clone(), rejoining.join(",")),
+            let needed = needs(host, facts).ok_or_else(|| match member_at(members, host) {
+                None => Error::DataStale(host.name.clone(), rejoining.join(",")),
+                Some(_) => Error::DataLost(host.name.clone(), rejoining.join(",")),
             })?;
             changes.extend(needed.iter().map(|&change| (change, host, facts)));
         }
@@ -345,18 +348,31 @@ impl Change {
             _ if facts.is_unreachable && !host.retired => &[],
             None if host.retired => &[Change::Clear],
             None if rejoins => &[Change::Empty, Change::Join],
-            None if facts.has_data => return None,
+            None if facts.has_data || facts.lacks_log => return None,
             None => &[Change::Join],
             Some(_) if host.retired && facts.serves => &[Change::Retire, Change::Clear],
             Some(_) if host.retired => &[Change::RemoveDead, Change::Clear],
             Some(_) if facts.serves && facts.is_current && !arguments.restart => &[],
             Some(_) if facts.serves => &[Change::Restart],
             Some(_) if rejoins => &[Change::RemoveDead, Change::Empty, Change::Join],
+            Some(_) if facts.lacks_log => return None,
             Some(member) if member.is_learner => &[Change::ResumeJoin],
             Some(_) if facts.has_data || facts.is_prepared => &[Change::Repair],
             Some(_) => return None,
         })
     }
+}
+
+/// Fails if a log that may only be unmounted would be left out of a recovery.
+fn check_logs(hosts: &Survey) -> Result<(), Error> {
+    let without = hosts
+        .iter()
+        .filter(|(host, facts)| !host.retired && facts.lacks_log);
+    if without.clone().all(|(_, facts)| facts.is_abandoned) {
+        return Ok(());
+    }
+    let names = Vec::from_iter(without.map(|(host, _)| host.name.as_str()));
+    Err(Error::LogDisk(names.join(",")))
 }
 
 /// Fails if the cluster has a member that no step would reach.

@@ -96,7 +96,7 @@ pub(super) fn replace_cluster(
     }
     let mut states = deployment.survey()?;
     note_founding(deployment, &states, arguments)?;
-    let abandoned = abandon_other_clusters(&mut states, arguments);
+    let abandoned = abandon_data(&mut states, arguments);
     status::print_table(&states);
     check_reachable(&states)?;
     review::replacement(deployment.inventory, &states)?;
@@ -145,18 +145,17 @@ pub(super) fn replace_cluster(
     Ok(true)
 }
 
-/// Marks and returns the hosts of `--rejoin` that are known to have another cluster than the survivor of `--recover`.
-fn abandon_other_clusters(states: &mut [State], arguments: &Arguments) -> Vec<String> {
+/// Marks and returns the hosts of `--rejoin` that have no log, or another cluster than the survivor of `--recover`.
+fn abandon_data(states: &mut [State], arguments: &Arguments) -> Vec<String> {
     let survivor = states
         .iter()
         .find(|state| arguments.recover.as_ref() == Some(&state.host.name));
     let own = survivor.and_then(|state| state.report.identity());
     let mut names = Vec::new();
     for state in states {
-        if arguments.rejoin.contains(&state.host.name)
-            && let Some((own, other)) = own.as_ref().zip(state.report.identity())
-            && own.cluster != other.cluster
-        {
+        let identities = own.as_ref().zip(state.report.identity());
+        let is_other = identities.is_some_and(|(own, other)| own.cluster != other.cluster);
+        if arguments.rejoin.contains(&state.host.name) && (is_other || state.facts.lacks_log) {
             state.facts.is_abandoned = true;
             names.push(state.host.name.clone());
         }

@@ -85,6 +85,7 @@ impl<'a> Deployment<'a> {
             is_prepared: report.has("prepared"),
             has_started: report.has("started"),
             has_data: report.has("data"),
+            lacks_log: report.has("no-log"),
             is_abandoned: false,
             is_running: report.has("running"),
             serves,

@@ -51,6 +51,7 @@ fn plan(states: &[&str], flags: &str) -> String {
             is_prepared: has("prepared"),
             has_started: has("started"),
             has_data: has("data"),
+            lacks_log: has("no-log"),
             is_abandoned: has("abandoned"),
             is_running: has("running") || has("serves"),
             serves: has("serves"),
@@ -182,6 +183,23 @@ fn losses_need_a_flag() {
     );
     check(&[WELL], "--remove", "a: Uninstall");
     check(&[WELL], "--remove --delete-data", "a: Uninstall DeleteData");
+}
+
+/// Goal: data whose log disk is missing is given up only with `--rejoin`.
+#[test]
+fn missing_log_needs_a_flag() {
+    check(&[WELL, "no-log"], "", "DataStale(b, b)");
+    check(&[WELL, "learner no-log"], "", "DataLost(b, b)");
+    check(
+        &[WELL, "no-log"],
+        "--rejoin b",
+        &format!("b: SetAside {JOIN}"),
+    );
+    check(
+        &["data", "no-log abandoned", "no-log"],
+        "--recover a",
+        "LogDisk(b,c)",
+    );
 }
 
 /// Goal: a founded cluster is bootstrapped again only while all hosts still wait for their first start.

@@ -71,11 +71,17 @@ func TestLayout(t *testing.T) {
 	other.await("journalctl | grep 'mount the log disk'")
 	h.run("systemctl stop kontiki")
 	other.hasLogDisk = false
-	contains(t, s.once("--recover", "m0"), "no data")
+	s.fails("the log disk is missing on m1", "--recover", "m0")
+	contains(t, s.once("--recover", "m0", "--rejoin", "m1"), "no data")
 	s.holds([]string{"kept"}, s.hosts...)
-	h.run("cd /var/lib/kontiki/data-until-*; runuser -u kontiki -- kontiki verify --data-dir . --wal-dir log")
 
+	// A deletion needs the log disk, and spares the log of a directory that the operator keeps.
+	s.apply("--remove")
+	h.run("mv /var/lib/kontiki/data-until-* /root/kept; mv '" + logs + "' /root/logs; umount" + disk)
+	s.fails("cannot delete the log", "--remove", "--delete-data")
+	h.run("mount --bind" + disk + disk + "; mv /root/logs '" + logs + "'")
 	s.apply("--remove", "--delete-data")
+	h.run(`test -e /root/kept/log/shard-0/wal/owner; rm -r "$(readlink /root/kept/log)"`)
 	if left := h.run("find /var/lib/kontiki '" + logs + "' -mindepth 1"); left != "" {
 		t.Errorf("left behind:\n%s", left)
 	}

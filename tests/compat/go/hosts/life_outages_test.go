@@ -15,6 +15,7 @@ const mountPoint, unmountedDisk = "/var/lib/kontiki", "/var/lib/unmounted"
 var (
 	newerLog    = regexp.MustCompile(`use --recover (m\d+)`)
 	newerBackup = regexp.MustCompile(`the backup (\S+) on (m\d+) has revision`)
+	lostLogs    = regexp.MustCompile(`without those writes, add --rejoin (\S+)`)
 	lostData    = regexp.MustCompile(`--rejoin ([m\d,]*\d)`)
 )
 
@@ -191,9 +192,14 @@ func (l *life) recover(survivors []*host) {
 		newest = slices.MaxFunc([]backup{newest, {history: l.history, state: l.data[h]}}, byAge)
 	}
 	newest = slices.MaxFunc(append(l.backupsOnHosts(), newest), byAge)
-	// Each survivor may be rejected.
-	for range survivors {
-		out, err := l.attempt("--recover", chosen.name)
+	var rejoin []string
+	// Lost log disks and each survivor may be rejected.
+	for range 1 + len(survivors) {
+		out, err := l.attempt(append([]string{"--recover", chosen.name}, rejoin...)...)
+		if advice := lostLogs.FindStringSubmatch(out); err != nil && advice != nil {
+			rejoin = []string{"--rejoin", advice[1]}
+			continue
+		}
 		if advice := newerLog.FindStringSubmatch(out); err != nil && advice != nil {
 			chosen = l.named(advice[1])
 			continue
