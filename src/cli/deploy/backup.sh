@@ -17,7 +17,10 @@ for time in $times; do
 done
 output=$(kontiki backup "$PWD/incomplete" --keep "$2" 2>&1) || {
     echo "$output" >&2
-    exit 1
+    [ $# -eq 2 ] || exit 1
+    # The member may be restarting. A third argument marks the only retry.
+    for _ in $(seq 12); do kontiki ctl endpoint health && break || sleep 5; done
+    exec /bin/sh /etc/kontiki/backup.sh "$@" retry
 }
 
 saved=$(dirname incomplete/*/manifest.json)
@@ -43,6 +46,5 @@ else
     echo "Warning: this package is too old to tell histories apart, so no snapshot is removed: upgrade it" >&2
 fi
 rm -rf incomplete
-backup_metrics >$metrics/backup.new
-chmod 644 $metrics/backup.new
-mv $metrics/backup.new $metrics/backup.prom
+backup_metrics >$metrics/backup.new && chmod 644 $metrics/backup.new && mv $metrics/backup.new $metrics/backup.prom ||
+    echo "Warning: the snapshot is saved, but $metrics/backup.prom is outdated: check that disk" >&2

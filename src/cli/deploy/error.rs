@@ -150,6 +150,8 @@ pub(crate) enum Error {
         "the scheduled backup on {0} {1}; see `journalctl -u kontiki-backup` and `systemctl status kontiki-backup.timer` there. Fix the cause, and run `systemctl start kontiki-backup`"
     )]
     Snapshot(String, &'static str),
+    #[error("{0} lacks the inventory's backup schedule; --apply installs it")]
+    NoSchedule(String),
     #[error("{}", .0.join("\n"))]
     Status(Vec<String>),
     #[error(

@@ -62,6 +62,7 @@ survey() {
     echo "now $(date +%s)"
     if [ -e $timer ]; then
         backup_metrics
+        echo "snapshots $(ls -d $backups/snapshot-*Z.db 2>/dev/null | wc --lines)"
         if systemctl --quiet is-failed kontiki-backup; then echo backup-failed; fi
     fi
     if [ -e $previous ]; then echo previous; fi

@@ -53,7 +53,12 @@ pub(super) fn run(deployment: &Deployment, format: WriteOut) -> Result<(), Error
     let warnings = Vec::from_iter(
         rotation
             .into_iter()
-            .chain(overridden_timeouts(inventory, &states)),
+            .chain(overridden_timeouts(inventory, &states))
+            .chain(
+                states
+                    .iter()
+                    .filter_map(|state| surplus_snapshots(inventory, state)),
+            ),
     );
     if format == WriteOut::Json {
         print_json(&json!({
@@ -81,6 +86,12 @@ fn faults_of(inventory: &Inventory, states: &[State]) -> Vec<Error> {
         if !matches!(state.health, Health::Healthy | Health::Copy) {
             faults.push(Error::Unhealthy(name()));
         }
+        if inventory.backup.is_some()
+            && state.facts.is_installed
+            && state.report.value("snapshots").is_none()
+        {
+            faults.push(Error::NoSchedule(name()));
+        }
         if let Some(fault) = snapshot_fault(&state.report) {
             faults.push(Error::Snapshot(name(), fault));
         }
@@ -97,6 +108,14 @@ fn snapshot_fault(report: &Report) -> Option<&'static str> {
     }
     let delay = report.seconds_since("kontiki_snapshot_due_timestamp_seconds")?;
     (delay > SNAPSHOT_SECONDS_MAX).then_some("is overdue")
+}
+
+/// Returns a warning if retention leaves more than `keep` snapshots on a host.
+fn surplus_snapshots(inventory: &Inventory, state: &State) -> Option<String> {
+    let keep = inventory.backup.as_ref()?.keep.get();
+    let count: u64 = state.report.value("snapshots")?.parse().ok()?;
+    (count > u64::from(keep)).then(|| format!("{} has {count} snapshots, but keep is {keep}. Those of another or an unknown history stay until you \
+             delete them; see `journalctl -u kontiki-backup` there", state.host.name))
 }
 
 fn snapshot_age_seconds(report: &Report) -> Option<i64> {

@@ -21,7 +21,9 @@ func TestStatusOfBackups(t *testing.T) {
 		_, err := s.try("--status")
 		contains(t, fmt.Sprint(err), parts...)
 	}
+	s.apply()
 	s.more = "backup: {schedule: '2020,2099-01-01 UTC', keep: 1}"
+	fails("m0 lacks the inventory's backup schedule")
 	s.apply()
 	member.Must(s.try("--status"))
 
@@ -55,5 +57,11 @@ func TestStatusOfBackups(t *testing.T) {
 	}
 
 	contains(t, h.run("systemctl start kontiki-backup; "+metrics), "kontiki_snapshot_saved_timestamp_seconds", "4070908800")
-	contains(t, member.Must(s.try("--status", "-w", "json")), `"healthy":true`)
+
+	// A backup outlasts a restart of its member, and needs no metrics. A snapshot without its label stays.
+	h.run("rm -r /var/lib/kontiki-metrics" + backups + "/.snap*; systemctl stop kontiki; systemctl start --no-block kontiki-backup")
+	h.await("systemctl status --full kontiki-backup | grep -e 'endpoint health' -e 'sleep 5'")
+	h.run("systemctl start kontiki")
+	h.await("systemctl is-active kontiki-backup | grep -x -e inactive -e failed")
+	contains(t, member.Must(s.try("--status", "-w", "json")), `"healthy":true`, "m0 has 2 snapshots, but keep is 1")
 }
