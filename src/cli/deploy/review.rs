@@ -21,7 +21,6 @@ pub(super) fn change(deployment: &Deployment, states: &[State]) -> Result<(), Er
 pub(super) fn replacement(inventory: &Inventory, states: &[State]) -> Result<(), Error> {
     for state in states.iter().filter(|state| !state.host.retired) {
         checks::limits(inventory, state.host, &state.report, 0)?;
-        checks::election_timeout(inventory, state.host, &state.report, None)?;
     }
     Ok(())
 }
@@ -61,7 +60,10 @@ fn check_settings(inventory: &Inventory, states: &[State]) -> Result<(), Error> 
             &deployed.report,
             data_bytes.unwrap_or(0),
         )?;
-        checks::election_timeout(inventory, state.host, &deployed.report, measured)?;
+        // A repair must not depend on `kontiki timeouts set --force`, which needs a leader.
+        if measured.is_some() || !states.iter().any(|state| state.report.has_member()) {
+            checks::election_timeout(inventory, state.host, &deployed.report, measured)?;
+        }
         for serving in serving.clone() {
             checks::prefixes(inventory, state.host, &serving.report)?;
         }
