@@ -525,14 +525,14 @@ impl RunResult {
         (!self.servers.is_empty()).then(|| sum(servers))
     }
 
-    /// Returns the saved run of the same load. If this run `is_alone`, a single saved run counts with any load.
+    /// Returns the saved run of the same load. If `is_lenient`, a single saved run counts with any load.
     pub(crate) fn counterpart<'a>(
         &self,
         saved: &'a [RunResult],
-        is_alone: bool,
+        is_lenient: bool,
     ) -> Option<&'a RunResult> {
         match saved {
-            [only] if is_alone => Some(only),
+            [only] if is_lenient => Some(only),
             _ => saved
                 .iter()
                 .find(|old| old.workload.summary == self.workload.summary),
@@ -573,8 +573,10 @@ impl RunResult {
         member::append(&mut self.members, &next.members, f64::from(offset));
         self.generator = self.generator.plus(next.generator);
         self.host = self.host.zip(next.host).map(|(own, next)| own.plus(next));
-        if let Some(tail) = &mut self.tail {
-            tail.append(next.tail.as_ref(), f64::from(offset));
+        if self.tail.is_some() || next.tail.is_some() {
+            self.tail
+                .get_or_insert_default()
+                .append(next.tail.as_ref(), f64::from(offset));
         }
         let both = self.steady.as_ref().zip(next.steady.as_ref());
         self.steady = both.map(|(own, next)| own.plus(next));

@@ -321,7 +321,7 @@ impl LoadArguments {
     /// Delivers the runs, and returns the exit code.
     fn judge(&self, mut runs: Vec<RunResult>, saved: &[RunResult]) -> Result<ExitCode, Failure> {
         let mut unmet = Vec::new();
-        for (index, violation) in require::check(&self.require, &runs, saved) {
+        for (index, violation) in require::check(&self.require, &runs, saved, self.allow_errors) {
             runs[index].notes.push(violation.clone());
             unmet.push(violation);
         }

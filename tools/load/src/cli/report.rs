@@ -76,7 +76,16 @@ fn check_same_target(runs: &[RunResult]) -> Result<(), Failure> {
     let sides = runs
         .iter()
         .filter_map(|run| Some(run.pairing.as_ref()?.side.clone()));
-    for names in [distinct(runs.iter().map(target)), distinct(sides)] {
+    // Two programs may have the same version of the API.
+    let unnamed = runs
+        .iter()
+        .filter(|run| run.target.program.is_empty())
+        .map(|run| run.endpoints.join(","));
+    for names in [
+        distinct(runs.iter().map(target)),
+        distinct(unnamed),
+        distinct(sides),
+    ] {
         if let [first, second, ..] = &names[..] {
             return Err(format!("cannot merge runs of {first:?} with runs of {second:?}; omit --merge to compare them").into());
         }

@@ -36,11 +36,17 @@ pub(super) fn check(
     bounds: &[Requirement],
     runs: &[RunResult],
     saved: &[RunResult],
+    allows_errors: bool,
 ) -> Vec<(usize, String)> {
     let is_ours = |run: &RunResult| run.label == runs[0].label;
     let mut unmet = Vec::new();
     for (index, run) in runs.iter().enumerate().filter(|(_, run)| is_ours(run)) {
-        let old = run.counterpart(saved, runs.len() == 1);
+        // The load of a ramp includes the rate that it has found.
+        let are_ramps =
+            run.p99_max_ns.is_some() && saved.iter().all(|old| old.p99_max_ns == run.p99_max_ns);
+        let old = run
+            .counterpart(saved, are_ramps)
+            .filter(|old| old.partial.is_none() && (allows_errors || old.errors() == 0));
         for bound in bounds
             .iter()
             .filter(|bound| !bound.is_relative || run.pairing.is_none())
@@ -130,7 +136,7 @@ impl Requirement {
                 ),
                 (true, None) => {
                     return Some(unmet(&format!(
-                        "there is no {} of this load to compare with",
+                        "{} has no reference: that needs a complete run of the same load, without errors",
                         done.name
                     )));
                 }
@@ -219,6 +225,36 @@ fn figure(name: &str) -> Option<Figure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Goal: a factor is never met by comparison with another load, a partial run, or unwanted errors.
+    #[test]
+    fn unfit_baselines() {
+        let mut run = RunResult::begin("");
+        run.operations
+            .push_mut(OpResult::new("put"))
+            .latency
+            .record_ns(1);
+        let is_met = |allows_errors, change: fn(&mut RunResult)| {
+            let mut old = run.clone();
+            change(&mut old);
+            check(
+                &["p99<2x".parse().expect("valid")],
+                std::slice::from_ref(&run),
+                &[old],
+                allows_errors,
+            )
+            .is_empty()
+        };
+        assert!(!is_met(true, |old| old.workload.summary.push('x')));
+        assert!(!is_met(true, |old| old.end_early("interrupted")));
+        for allows_errors in [false, true] {
+            assert_eq!(
+                is_met(allows_errors, |old| old.operations[0]
+                    .add_error("timeout", "")),
+                allows_errors
+            );
+        }
+    }
 
     /// Goal: a bound applies to each operation that it names, and is never met by a missing figure.
     #[test]

@@ -14,17 +14,21 @@ use crate::workload::Kind;
 
 /// Lowest latency of a spike, as a multiple of its operation's median.
 const SPIKE_FACTOR: u64 = 4;
+/// Uncertainty of the begin of a pause, which a sleeping thread notices late.
+const PAUSE_MARGIN_US: i64 = 10_000;
 
 /// Records of one run, on its clock.
 #[derive(Debug, Default)]
 pub(crate) struct Evidence {
     /// Begin of the measured part.
     pub(crate) from_ns: u64,
+    /// End of the time that all recordings cover, if that is before the end of the load.
+    pub(crate) recorded_until_ns: Option<u64>,
     pub(crate) has_serializable_reads: bool,
     /// Shard of the keys, if it is known.
     pub(crate) shard: Option<u32>,
     /// By endpoint.
-    pub(crate) members: Vec<Witness>,
+    pub(crate) members: Vec<Server>,
     pub(crate) timeline: Timeline,
     pub(crate) coincidences: Vec<Coincidence>,
     /// One for each thread.
@@ -35,23 +39,25 @@ pub(crate) struct Evidence {
 
 /// Member behind an endpoint.
 #[derive(Debug)]
-pub(crate) struct Witness {
+pub(crate) struct Server {
     pub(crate) name: String,
     pub(crate) id: Id,
     pub(crate) has_recording: bool,
+    /// Whether it runs on the generator's machine.
+    pub(crate) is_local: bool,
 }
 
 /// Event between two reads of a member's metrics.
 #[derive(Debug)]
 pub(crate) struct Coincidence {
     pub(crate) between_ns: Range<u64>,
-    /// Highest latency for which the event is worth a mention.
+    /// Highest latency that the event could explain.
     pub(crate) latency_ns_max: u64,
     pub(crate) text: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Culprit {
+enum Origin {
     Generator(Cause),
     /// The generator and most members paused together.
     Machine,
@@ -80,41 +86,53 @@ impl Evidence {
         Tail {
             slowest: Kind::ALL
                 .into_iter()
-                .flat_map(|kind| self.shares(kind))
+                .flat_map(|kind| self.shares(kind, &peaks))
                 .collect(),
             spikes: peaks.iter().map(|peak| self.spike(peak)).collect(),
+            recorded_seconds: self
+                .recorded_until_ns
+                .map(|ns| ns.saturating_sub(self.from_ns) as f64 / 1e9),
             recorded: self.recorded().map(|member| member.name.clone()).collect(),
         }
     }
 
-    fn recorded(&self) -> impl Iterator<Item = &Witness> {
+    fn recorded(&self) -> impl Iterator<Item = &Server> {
         self.members.iter().filter(|member| member.has_recording)
     }
 
-    fn shares(&self, kind: Kind) -> Vec<TailShare> {
+    fn shares(&self, kind: Kind, peaks: &[Timed]) -> Vec<TailShare> {
         let mut groups = BTreeMap::new();
         for (request, share) in Slowest::percent(&self.slowest, kind) {
             groups
-                .entry(self.culprit(&request))
+                .entry(self.origin(&request))
                 .or_insert((0.0, request.latency_ns()))
                 .0 += share;
         }
-        let mut shares = Vec::from_iter(groups.into_iter().map(
-            |(culprit, (share, longest_ns))| TailShare {
-                operation: kind.name().to_owned(),
-                reason: self.reason(culprit),
-                share,
-                longest_ns,
-            },
-        ));
+        // The sample may lack the slowest request of a cause.
+        for peak in peaks.iter().filter(|peak| peak.kind == kind) {
+            if let Some((_, longest_ns)) = groups.get_mut(&self.origin(peak)) {
+                *longest_ns = peak.latency_ns().max(*longest_ns);
+            }
+        }
+        let mut shares =
+            Vec::from_iter(
+                groups
+                    .into_iter()
+                    .map(|(origin, (share, longest_ns))| TailShare {
+                        operation: kind.name().to_owned(),
+                        reason: self.reason(origin),
+                        share,
+                        longest_ns,
+                    }),
+            );
         shares.sort_by(|a, b| b.share.total_cmp(&a.share));
         shares
     }
 
     fn spike(&self, peak: &Timed) -> Spike {
-        let culprit = self.culprit(peak);
+        let origin = self.origin(peak);
         let events = self.coincidences.iter().filter(|event| {
-            culprit.is_none()
+            origin.is_none()
                 && event.between_ns.start < peak.end_ns
                 && peak.due_ns < event.between_ns.end
                 && peak.latency_ns() <= event.latency_ns_max
@@ -128,12 +146,12 @@ impl Evidence {
             at_seconds: (peak.due_ns - self.from_ns) as f64 / 1e9,
             latency_ns: peak.latency_ns(),
             lateness_ns: peak.sent_ns.saturating_sub(peak.due_ns),
-            reason: self.reason(culprit),
+            reason: self.reason(origin),
             coincidences,
         }
     }
 
-    fn culprit(&self, timed: &Timed) -> Option<Culprit> {
+    fn origin(&self, timed: &Timed) -> Option<Origin> {
         let request = Request {
             member: timed.member.map(|member| self.members[member].id),
             shard: self.shard,
@@ -145,22 +163,29 @@ impl Evidence {
             span: span(&(timed.due_ns..timed.end_ns)),
         };
         dominant(request.span, |at_us| {
-            let at_member = || self.timeline.blame_at(&request, at_us).map(Culprit::Member);
+            let at_member = || self.timeline.blame_at(&request, at_us).map(Origin::Member);
             let Some(stall) = self.own_stall(timed.thread, at_us as u64 * 1_000) else {
                 return at_member();
             };
-            let own = Some(Culprit::Generator(stall.cause));
+            let own = Some(Origin::Generator(stall.cause));
             // Any other stall of the generator has passed while the request waited for the members anyway.
             let has_delayed = [timed.sent_ns, timed.end_ns]
                 .iter()
                 .any(|ns| stall.span_ns.contains(ns));
             match stall.cause {
                 Cause::Pause if self.have_members_paused(span(&stall.span_ns)) => {
-                    Some(Culprit::Machine)
+                    Some(Origin::Machine)
                 }
                 _ if has_delayed => own,
-                // Members without a recording may have paused too.
-                Cause::Pause => at_member().or(own),
+                // A member on this machine may have paused too, without a record of it.
+                Cause::Pause
+                    if self
+                        .members
+                        .iter()
+                        .any(|member| member.is_local && !member.has_recording) =>
+                {
+                    at_member().or(own)
+                }
                 _ => at_member(),
             }
         })
@@ -172,6 +197,7 @@ impl Evidence {
         next.filter(|stall| stall.span_ns.contains(&at_ns))
     }
 
+    /// Returns whether most members are on this machine, and have paused for about this span.
     fn have_members_paused(&self, span: Span) -> bool {
         let paused = self.recorded().filter(|member| {
             let request = Request {
@@ -180,27 +206,35 @@ impl Evidence {
                 class: Class::Local,
                 span,
             };
-            dominant(span, |at_us| self.timeline.blame_at(&request, at_us))
-                .is_some_and(|blame| blame.cause == Cause::Pause)
+            let pause_at = |at_us| {
+                self.timeline
+                    .blame_at(&request, at_us)
+                    .filter(|blame| blame.cause == Cause::Pause)
+            };
+            let margin_us = span.length_us() + PAUSE_MARGIN_US;
+            let is_longer = pause_at(span.begin_us - margin_us)
+                .or(pause_at(span.end_us + margin_us))
+                .is_some();
+            member.is_local && dominant(span, pause_at).is_some() && !is_longer
         });
         2 * paused.count() > self.recorded().count()
     }
 
-    fn reason(&self, culprit: Option<Culprit>) -> Reason {
+    fn reason(&self, origin: Option<Origin>) -> Reason {
         let own = |cause, text: &str| Reason {
             cause,
             member: None,
             text: text.to_owned(),
         };
-        match culprit {
+        match origin {
             None => own(Cause::Unknown, &self.timeline.text(None)),
-            Some(Culprit::Machine) => own(Cause::Pause, "a pause of the whole machine"),
-            Some(Culprit::Generator(Cause::Pause)) => {
+            Some(Origin::Machine) => own(Cause::Pause, "a pause of the whole machine"),
+            Some(Origin::Generator(Cause::Pause)) => {
                 own(Cause::Pause, "a pause of the generator or its machine")
             }
-            Some(Culprit::Generator(Cause::Cpu)) => own(Cause::Cpu, "a CPU for the generator"),
-            Some(Culprit::Generator(cause)) => own(cause, "other work of the generator"),
-            Some(Culprit::Member(blame)) => Reason {
+            Some(Origin::Generator(Cause::Cpu)) => own(Cause::Cpu, "a CPU for the generator"),
+            Some(Origin::Generator(cause)) => own(cause, "other work of the generator"),
+            Some(Origin::Member(blame)) => Reason {
                 cause: blame.cause,
                 member: Some(self.timeline.name(blame.member)),
                 text: self.timeline.text(Some(blame)),
@@ -239,10 +273,11 @@ mod tests {
         });
         evidence.add_thread(0, slowest, stalls);
         let (id, name) = (Id(1), "m1".to_owned());
-        evidence.members.push(Witness {
+        evidence.members.push(Server {
             name: name.clone(),
             id,
             has_recording: true,
+            is_local: true,
         });
         let pause = kontiki_stalls::Stall::new(Cause::Pause, span(&(100 * MS..199 * MS)));
         let stalls = Vec::from_iter(has_member_paused.then_some(pause));
@@ -283,7 +318,7 @@ mod tests {
             (
                 100,
                 Cause::Pause,
-                102..198,
+                102..201,
                 false,
                 "a pause of the generator or its machine",
             ),
@@ -296,6 +331,7 @@ mod tests {
             ),
             (100, Cause::Pause, 150..160, true, "a pause of m1"),
             (100, Cause::Cpu, 110..190, true, "a pause of m1"),
+            (100, Cause::Pause, 102..198, false, "an unknown cause"),
         ] {
             let spike = spike(sent_ms, cause, stall_ms, has_member_paused);
             assert_eq!(

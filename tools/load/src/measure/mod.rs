@@ -11,7 +11,7 @@ mod slowest;
 mod stalls;
 mod tally;
 
-pub(crate) use causes::{Coincidence, Evidence, Witness};
+pub(crate) use causes::{Coincidence, Evidence, Server};
 pub(crate) use collect::Collector;
 pub(crate) use cost::{Watched, machine_cpus, rss_bytes};
 pub(crate) use slowest::{Slowest, Timed};

@@ -330,10 +330,14 @@ pub(super) fn in_runs_of(durations: impl Iterator<Item = Duration> + Clone) -> S
     }
 }
 
-/// Formats the median ratio, with a mark if it is within the noise.
+/// Formats the median ratio, with a mark if it is within the noise. The ratio of two maxima has no such test.
 pub(super) fn ratio((figure, _, ratios): &Row) -> Cell {
     let better = figure.wanted.verdict(ratios);
-    let mark = if better.is_some() { "" } else { "~" };
+    let mark = if better.is_some() || figure.name == MAX {
+        ""
+    } else {
+        "~"
+    };
     Cell::compared(
         format!("{mark}{}", Unit::Ratio.format(figure.value)),
         better,

@@ -697,7 +697,8 @@ fn causes_and_disturbances() {
     run.tail = Some(Tail {
         slowest: shares.to_vec(),
         spikes: vec![spike],
-        recorded: Vec::new(),
+        recorded: vec!["m2".to_owned()],
+        recorded_seconds: None,
     });
     let summary = |run: &RunResult| {
         let report = runs::report(std::slice::from_ref(run));

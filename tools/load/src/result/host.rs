@@ -7,17 +7,17 @@ use super::RunResult;
 /// Highest CPU usage of other processes in an undisturbed run, in percent of all CPUs.
 const OTHERS_PERCENT_MAX: f64 = 10.0;
 
-/// Disturbances during the measured part. Each kind of stall is that of the thread with the most of it.
+/// Disturbances during the measured part. With several threads, each figure is the highest among them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Host {
     /// The generator neither ran nor waited for a CPU: its process or the machine stood still.
     pub pauses: Stalled,
     pub cpu_waits: Stalled,
-    /// The generator ran, but did not get to its sockets.
+    /// The generator ran, without polling its sockets.
     pub long_turns: Stalled,
     /// Time that the hypervisor withheld, as the mean of all CPUs; `None` if the run was too short to tell.
     pub stolen_ns: Option<u64>,
-    /// The same for the time of processes other than generator and members; also `None` if that of the members is unknown.
+    /// CPU time of processes other than generator and members, as the mean of all CPUs; `None` if it is unknown.
     pub others_ns: Option<u64>,
 }
 
@@ -31,9 +31,11 @@ pub struct Stalled {
 
 impl Host {
     /// Adds a thread of the same run.
-    pub(crate) fn beside(self, other: Host) -> Host {
-        self.join(other, |a, b| {
-            std::cmp::max_by_key(a, b, |stalled| stalled.total_ns)
+    pub(crate) fn with_thread(self, other: Host) -> Host {
+        self.join(other, |a, b| Stalled {
+            count: a.count.max(b.count),
+            total_ns: a.total_ns.max(b.total_ns),
+            longest_ns: a.longest_ns.max(b.longest_ns),
         })
     }
 

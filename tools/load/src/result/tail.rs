@@ -16,6 +16,9 @@ pub struct Tail {
     pub spikes: Vec<Spike>,
     /// Names of the members whose recorded stalls were read.
     pub recorded: Vec<String>,
+    /// Part of the run that all their recordings cover, unless it is the whole.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recorded_seconds: Option<f64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -25,7 +28,7 @@ pub struct TailShare {
     pub reason: Reason,
     /// From 0 to 1.
     pub share: f64,
-    /// Highest latency among the sampled requests.
+    /// Highest latency among the sampled requests and the spikes.
     pub longest_ns: u64,
 }
 

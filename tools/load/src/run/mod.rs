@@ -536,7 +536,7 @@ impl Coordinator<'_> {
             .endings
             .iter()
             .map(|ending| ending.stalls.host)
-            .reduce(Host::beside);
+            .reduce(Host::with_thread);
         let mut evidence = Evidence::default();
         evidence.from_ns = window.from_ns;
         for ending in self.endings {

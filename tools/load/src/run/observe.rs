@@ -12,7 +12,7 @@ use super::recordings::Recordings;
 use super::target::Reached;
 use super::worker::Plan;
 use super::{Survey, whole_ns};
-use crate::measure::{Coincidence, Evidence, Witness};
+use crate::measure::{Coincidence, Evidence, Server};
 use crate::report::number::time;
 use crate::result::{INTERVALS_MAX, MemberResult, Reading, RunResult};
 use crate::wire::Metrics;
@@ -20,7 +20,7 @@ use crate::wire::Metrics;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Shortest time with means. The last reading may be shorter, and servers count CPU time in steps of 10 ms.
 const MEAN_SECONDS_MIN: f64 = 0.2;
-/// Highest latency for which a sync is worth a mention, as a multiple of the bucket that the sync has exceeded.
+/// Highest latency that a sync could explain, as a multiple of the bucket that the sync has exceeded.
 const SYNC_FACTOR: u64 = 4;
 
 /// Calls `load`, and adds the readings of that time to the members of its result and to its evidence.
@@ -46,18 +46,20 @@ pub(super) fn during(
             .map(start)
             .unzip();
         let mut evidence = load(result);
+        let end_ns = plan.now_ns();
         drop(running);
         for member in &found.listed {
             evidence.timeline.set_name(Id(member.id), &member.name);
         }
         evidence
             .members
-            .extend(found.up.iter().map(|member| Witness {
+            .extend(found.up.iter().map(|member| Server {
                 name: member.name.clone(),
                 id: Id(member.id()),
                 has_recording: false,
+                is_local: member.is_local(),
             }));
-        for ((member, witness), thread) in result
+        for ((member, server), thread) in result
             .members
             .iter_mut()
             .zip(&mut evidence.members)
@@ -81,8 +83,13 @@ pub(super) fn during(
                 .into_iter()
                 .filter(|_| !observed.is_balanced)
             {
-                witness.has_recording = true;
+                server.has_recording = true;
                 evidence.timeline.add(recording, offset_us);
+            }
+            if server.has_recording
+                && observed.recordings.read_ns < evidence.recorded_until_ns.unwrap_or(end_ns)
+            {
+                evidence.recorded_until_ns = Some(observed.recordings.read_ns);
             }
         }
         evidence

@@ -16,7 +16,8 @@ const CLOCK_PROBES: usize = 4;
 pub(super) struct Recordings {
     /// From old to new, each with the offset of its clock.
     pub(super) all: Vec<(Recording, i64)>,
-    read_ns: u64,
+    /// End of the time that has been read.
+    pub(super) read_ns: u64,
     tried_ns: u64,
 }
 

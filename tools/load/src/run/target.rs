@@ -50,6 +50,13 @@ impl Reached {
         self.status.leader != 0 && self.status.leader == self.id()
     }
 
+    pub(super) fn is_local(&self) -> bool {
+        // Only an address of this machine can be bound.
+        self.endpoint
+            .address()
+            .is_ok_and(|address| UdpSocket::bind((address.ip(), 0)).is_ok())
+    }
+
     pub(super) fn role(&self) -> &'static str {
         match (self.leads(), self.status.is_learner) {
             (true, _) => "leader",
@@ -169,8 +176,7 @@ impl Survey {
     pub(super) fn local_cpu(&self, run: &RunResult) -> Option<Duration> {
         let mut share = 0.0;
         for (index, reached) in self.up.iter().enumerate() {
-            // Only an address of this machine can be bound.
-            if UdpSocket::bind((reached.endpoint.address().ok()?.ip(), 0)).is_ok() {
+            if reached.is_local() {
                 let member = run
                     .members
                     .get(index)

@@ -434,6 +434,7 @@ impl Worker {
                 wait_ns = wait_ns.min(STALL_NS_MIN);
             }
             self.end_turn(now_ns..now_ns + wait_ns);
+            wait_ns = wait_ns.saturating_sub(self.plan.now_ns() - now_ns);
         }
         let timeout = Timespec {
             tv_sec: (wait_ns / SECOND_NS) as i64,

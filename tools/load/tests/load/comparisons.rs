@@ -94,3 +94,20 @@ fn failures_name_side_and_error() {
     let expected = "113 operations failed on old (most often Unavailable: no leader)";
     assert!(text.contains(expected), "{text}");
 }
+
+/// Goal: a stall of puts is in the headline beside slower ranges, and also if most runs have it.
+#[test]
+fn stalls_beside_a_slow_operation() {
+    for (stalled, expected) in [
+        (1, "new had 1 outlying run with up to 300 ms"),
+        (4, "new had a maximum of 300 ms against 2 ms"),
+    ] {
+        let mut runs = pairs();
+        for run in &mut runs {
+            add(run.operations.push_mut(OpResult::new("range")), 3_000, 100);
+        }
+        (0..stalled).for_each(|pair| add(&mut runs[2 * pair].operations[0], 100, 300));
+        let text = report(runs);
+        assert!(text.contains(expected), "{text}");
+    }
+}

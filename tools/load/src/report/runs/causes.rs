@@ -9,8 +9,10 @@ use crate::report::chart::{Axis, Line, LineChart, SERIES_COLOURS, Scale, Stroke}
 use crate::report::number::{listed, time};
 use crate::report::pairs::distinct;
 use crate::report::{Block, Chart, Unit};
-use crate::result::{OpResult, Reason, RunResult, Spike, Tail};
+use crate::result::{OpResult, Reason, RunResult, Spike, Tail, TailShare};
 
+/// Size of the slowest percent below which the advice counts requests.
+const FEW_REQUESTS: u64 = 20;
 /// Rows of one operation in the table of the slowest percent.
 const SHARES_MAX: usize = 4;
 /// Rows in the table of spikes.
@@ -20,39 +22,72 @@ const CHARTS_MAX: usize = 4;
 /// Causes with a colour of their own. One more colour is for all others, and grey is for the median.
 const COLOURS_MAX: usize = SERIES_COLOURS - 2;
 
-/// Says what the slowest requests have waited for, and what to do. Takes the run and operation with the highest p99.
+/// Says what the slowest requests have waited for, and what to do. Says nothing without a known cause or a spike.
 pub(super) fn advice(shown: &Shown<'_>) -> Option<Block> {
-    let rows = shown.rows(|run| run.tail.as_ref().zip(slowest_request(run)));
-    let (run, (tail, done)) = rows
-        .into_iter()
-        .max_by_key(|(_, (_, done))| done.latency.quantile_ns(0.99))?;
-    let main = tail
-        .slowest
-        .iter()
-        .find(|share| share.operation == done.name)?;
-    let mut text = format!(
-        "{}{:.0} % of the slowest {}s waited for {}. {}",
-        shown.prefix(run),
-        100.0 * main.share,
-        done.name,
-        main.reason.text,
-        remedy(run.result, tail, &main.reason)
-    );
+    let main = main_share(shown);
+    let mut sentences = Vec::from_iter(main.map(|(run, done, share)| {
+        let subject = match done.latency.count().div_ceil(100) {
+            1 => format!("The slowest {}", done.name),
+            few @ ..FEW_REQUESTS => format!(
+                "{:.0} of the {few} slowest {}s",
+                share.share * few as f64,
+                done.name
+            ),
+            _ => format!("{:.0} % of the slowest {}s", 100.0 * share.share, done.name),
+        };
+        format!(
+            "{}{subject} waited for {}. {}",
+            shown.prefix(run),
+            share.reason.text,
+            remedy(&share.reason)
+        )
+    }));
+    let mut runs = Vec::from_iter(main.map(|(run, ..)| run));
     if let Some((run, spike)) = highest_spikes(shown).first()
-        && (spike.reason != main.reason || !spike.coincidences.is_empty())
+        && main.is_none_or(|(.., share)| share.reason != spike.reason)
     {
         let place = if shown.single() {
             String::new()
         } else {
             format!(" ({})", run.name)
         };
-        text += &format!(
-            " The slowest request{place} took {}, and waited for {}.",
+        sentences.push(format!(
+            "The slowest request{place} took {}, and waited for {}.",
             time(spike.latency_ns),
             described(spike)
-        );
+        ));
+        runs.push(run);
     }
-    Some(Block::Text(text))
+    sentences.extend(runs.iter().find_map(|run| missing_recordings(run.result)));
+    (!sentences.is_empty()).then(|| Block::Text(sentences.join(" ")))
+}
+
+/// Returns the largest share of the run and operation with the highest p99, if its cause is known. In a comparison, only
+/// the first side counts.
+fn main_share<'s, 'a>(shown: &'s Shown<'a>) -> Option<(&'s Run<'a>, &'a OpResult, &'a TailShare)> {
+    let mut rows = shown.rows(slowest_request);
+    rows.retain(|(run, _)| run.result.pairing.is_none() || run.group == shown.runs[0].group);
+    let (run, done) = rows
+        .into_iter()
+        .max_by_key(|(_, done)| done.latency.quantile_ns(0.99))?;
+    let share = run
+        .result
+        .tail
+        .as_ref()?
+        .slowest
+        .iter()
+        .find(|share| share.operation == done.name)?;
+    (share.reason.cause != Cause::Unknown).then_some((run, done, share))
+}
+
+fn missing_recordings(run: &RunResult) -> Option<String> {
+    let (tail, members) = (run.tail.as_ref()?, run.target.members as usize);
+    Some(match tail.recorded.len() {
+0 if run.target.program == "etcd" => "etcd records no stalls.".to_owned(),
+0 => "No member's stalls were read: that needs a Kontiki that records them, its metrics, and no proxy.".to_owned(),
+read if read < members => format!("Only {read} of {members} members' stalls were read: check that --endpoints names all."),
+_ => format!("The members' stalls are complete only for the first {:.0} s.", tail.recorded_seconds?),
+})
 }
 
 pub(super) fn table(shown: &Shown<'_>) -> Vec<Block> {
@@ -180,15 +215,11 @@ fn described(spike: &Spike) -> String {
     }
 }
 
-#[rustfmt::skip]
-fn remedy(run: &RunResult, tail: &Tail, reason: &Reason) -> &'static str {
-    let lacks_members = tail.recorded.len() < run.target.members as usize;
+fn remedy(reason: &Reason) -> &'static str {
     match (reason.cause, &reason.member) {
-        (Cause::Unknown, _) if tail.recorded.is_empty() => "No member has reported its stalls.",
-        (Cause::Unknown | Cause::Peer, _) if lacks_members => "Not all members have reported their stalls; check that --endpoints names each one.",
         (Cause::Pause, None) => "Measure on a machine that is not throttled or shared.",
-        (Cause::Cpu, None) => "Give it a CPU or a host of its own.",
-        (Cause::Busy, None) => "Give it more --threads.",
+        (Cause::Cpu, None) => "Give the generator a CPU or a host of its own.",
+        (Cause::Busy, None) => "Give the generator more --threads.",
         (cause, _) => cause.remedy(),
     }
 }

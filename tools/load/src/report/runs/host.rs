@@ -7,6 +7,8 @@ use crate::result::{Host, RunResult, Stalled, busy_warning};
 
 /// Share of a run from which pauses or stolen time can decide its p99.
 const NOTABLE_SHARE: f64 = 0.01;
+/// Share of a run in waits for a CPU from which the machine counts as busy.
+const CPU_WAIT_SHARE_MAX: f64 = 0.1;
 
 pub(super) fn warnings(shown: &Shown<'_>) -> impl Iterator<Item = Block> + use<> {
     // `compare` reports no members. It writes a note of its own, which also covers its idle runs.
@@ -14,10 +16,35 @@ pub(super) fn warnings(shown: &Shown<'_>) -> impl Iterator<Item = Block> + use<>
         Some(100.0 * run.share_of(run.host.filter(|_| !run.members.is_empty())?.others_ns?))
     };
     let percents = Vec::from_iter(shown.runs.iter().map(|run| others(run.result)));
-    [standstill(shown), busy_warning(&percents)]
-        .into_iter()
-        .flatten()
-        .map(Block::Warning)
+    [
+        standstill(shown),
+        busy_warning(&percents).or_else(|| lack_of_cpu(shown)),
+    ]
+    .into_iter()
+    .flatten()
+    .map(Block::Warning)
+}
+
+/// Tells a busy machine without the CPU time of the members. `compare` shares the CPUs with its members on purpose.
+fn lack_of_cpu(shown: &Shown<'_>) -> Option<String> {
+    let rows = shown.rows(|run| {
+        Some(
+            run.share_of(
+                run.host
+                    .filter(|_| !run.members.is_empty())?
+                    .cpu_waits
+                    .total_ns,
+            ),
+        )
+    });
+    let (run, share) = rows.into_iter().max_by(|a, b| a.1.total_cmp(&b.1))?;
+    (share > CPU_WAIT_SHARE_MAX).then(|| {
+        format!(
+            "{}this machine is busy: the generator waited for a CPU for {} of the time",
+            shown.prefix(run),
+            Unit::Share.format(share)
+        )
+    })
 }
 
 /// Describes the run in which the generator or its machine stood still the most.

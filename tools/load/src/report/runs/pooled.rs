@@ -1,7 +1,7 @@
 //! Stalls that the medians of a comparison hide: percentiles over all runs of a side, and outlying runs.
 
 use crate::report::number::{counted, lacks_samples, listed, time};
-use crate::report::pairs::{Comparison, Side, distinct};
+use crate::report::pairs::{Comparison, P99, Side, distinct};
 use crate::report::{Block, Cell, Table};
 use crate::result::Summary;
 
@@ -43,18 +43,18 @@ pub(super) fn table(comparison: &Comparison) -> Option<Block> {
 /// Names the outliers of each side and point.
 pub(super) fn warnings(comparisons: &[Comparison]) -> Vec<Block> {
     let mut warnings = Vec::new();
-    for each in comparisons {
-        for (name, side) in sides(each) {
+    for point in comparisons {
+        for (name, each, side) in worst_operations(point) {
             let runs = outliers(side)
                 .map(|(pair, run)| format!("{name} {} (max {})", pair + 1, time(run.max_ns)));
-            let runs = listed(&Vec::from_iter(runs));
-            if !runs.is_empty() {
-                let usual = time(usual_ns(side, |run| run.max_ns));
-                warnings.push(Block::Warning(format!(
-                    "Outliers: {runs}, where {usual} is usual; {}",
-                    each.point
-                )));
-            }
+            let (runs, usual) = (
+                listed(&Vec::from_iter(runs)),
+                time(usual_ns(side, |run| run.max_ns)),
+            );
+            warnings.push(Block::Warning(format!(
+                "Outliers: {runs}, where {usual} is usual; {}",
+                each.qualified(&each.point)
+            )));
         }
     }
     warnings
@@ -62,9 +62,9 @@ pub(super) fn warnings(comparisons: &[Comparison]) -> Vec<Block> {
 
 /// Returns the part of the headline about outliers.
 pub(super) fn doubt(comparisons: &[Comparison]) -> Option<String> {
-    let all = comparisons.iter().flat_map(sides);
+    let all = comparisons.iter().flat_map(worst_operations);
     let all = Vec::from_iter(
-        all.flat_map(|(name, side)| outliers(side).map(move |(_, run)| (name, run.max_ns))),
+        all.flat_map(|(name, _, side)| outliers(side).map(move |(_, run)| (name, run.max_ns))),
     );
     let of_side = |name: &str| {
         let own = all.iter().filter(|run| run.0 == name).map(|run| run.1);
@@ -75,7 +75,45 @@ pub(super) fn doubt(comparisons: &[Comparison]) -> Option<String> {
         )
     };
     let names = distinct(all.iter().map(|run| run.0));
-    (!all.is_empty()).then(|| listed(&Vec::from_iter(names.into_iter().map(of_side))))
+    (!all.is_empty())
+        .then(|| listed(&Vec::from_iter(names.into_iter().map(of_side))))
+        .or_else(|| comparisons.iter().flat_map(served).find_map(unequal_maxima))
+}
+
+/// Covers stalls in most runs of a side. These are no outliers, and may still leave its p99 within the noise.
+fn unequal_maxima(each: &Comparison) -> Option<String> {
+    let mut both = Vec::from_iter(sides(each).map(|(name, side)| (side.pooled.max_ns, name)));
+    both.sort_unstable();
+    let ((low_ns, _), (high_ns, name)) = (both[0], both[1]);
+    let (p99, _, ratios) = each.row(P99)?;
+    let is_told = p99.wanted.verdict(ratios) == Some(name == each.theirs);
+    (high_ns > limit_ns(low_ns) && !is_told).then(|| {
+        format!(
+            "{name} had a maximum of {} against {}",
+            time(high_ns),
+            time(low_ns)
+        )
+    })
+}
+
+/// Returns, for each side with outliers, the operation that has the most of them.
+fn worst_operations(point: &Comparison) -> impl Iterator<Item = (&str, &Comparison, &Side)> {
+    sides(point).enumerate().filter_map(|(at, (name, _))| {
+        let rank = |each: &&Comparison| {
+            (
+                outliers(&each.sides[at]).count(),
+                each.sides[at].pooled.max_ns,
+            )
+        };
+        let worst = served(point)
+            .max_by_key(rank)
+            .filter(|each| rank(each).0 > 0)?;
+        Some((name, worst, &worst.sides[at]))
+    })
+}
+
+fn limit_ns(usual_ns: u64) -> u64 {
+    (usual_ns * OUTLIER_FACTOR).max(usual_ns + OUTLIER_EXCESS_NS)
 }
 
 fn served(comparison: &Comparison) -> impl Iterator<Item = &Comparison> {
@@ -92,11 +130,8 @@ fn sides(comparison: &Comparison) -> impl Iterator<Item = (&str, &Side)> {
 }
 
 fn outliers(side: &Side) -> impl Iterator<Item = &(u32, Summary)> {
-    let limit_ns = |of| {
-        let usual_ns = usual_ns(side, of);
-        (usual_ns * OUTLIER_FACTOR).max(usual_ns + OUTLIER_EXCESS_NS)
-    };
-    let (p99_ns, max_ns) = (limit_ns(|run| run.p99_ns), limit_ns(|run| run.max_ns));
+    let p99_ns = limit_ns(usual_ns(side, |run| run.p99_ns));
+    let max_ns = limit_ns(usual_ns(side, |run| run.max_ns));
     side.runs
         .iter()
         .filter(move |(_, run)| run.p99_ns > p99_ns || run.max_ns > max_ns)

@@ -2,7 +2,7 @@
 
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kontiki_harness::server::etcd_program;
 use kontiki_load::result::{ResultFile, RunResult};
@@ -16,15 +16,20 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// Pauses first the member and then the generator during a load, and returns the result.
 fn with_pauses(cluster: &Cluster) -> RunResult {
     let mut load = cluster.load("get --serializable --keys 1 --rate 200 --warm-up 0s --duration 10m --timeout 60s --out out");
+    let start = Instant::now();
     let mut child = load
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .spawn()
         .expect("the program runs");
     let lines = BufReader::new(child.stderr.take().expect("a pipe")).lines();
-    let mut seconds = lines
-        .map_while(Result::ok)
-        .filter(|line| line.contains("/s p50"));
+    let mut seconds = lines.map_while(Result::ok).filter_map(|line| {
+        line.strip_prefix('[')?
+            .split(' ')
+            .next()?
+            .parse::<u64>()
+            .ok()
+    });
     let send = |pid: u32, signal| {
         kill_process(Pid::from_raw(pid as i32).expect("a process"), signal).expect("a child")
     };
@@ -36,8 +41,9 @@ fn with_pauses(cluster: &Cluster) -> RunResult {
         send(pid, Signal::STOP);
         std::thread::sleep(PAUSE);
         send(pid, Signal::CONT);
-        // The first line may be of the pause.
-        seconds.nth(1);
+        // Earlier lines may wait in the pipe.
+        let resumed = start.elapsed().as_secs();
+        seconds.find(|second| *second > resumed + 1);
     }
     send(child.id(), Signal::INT);
     child.wait().expect("a child");
@@ -68,7 +74,7 @@ fn pauses_with_kontiki() {
     check_spike(&cluster, &run, "a pause of the generator or its machine");
     contains(
         &cluster.read("out/summary.txt"),
-        "% of the slowest gets waited for ",
+        " slowest gets waited for ",
     );
 }
 

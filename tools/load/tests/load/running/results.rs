@@ -23,7 +23,11 @@ fn rates_with_baseline_and_bounds() {
     );
     contains(&text, "kontiki-load: p99<1us is not met: put has ");
     contains(&text, "put at 900/s: the baseline has no run of this load");
-    let compared = text.lines().filter(|line| line.matches(" %").count() == 3);
+    let section = text
+        .lines()
+        .take_while(|line| !line.starts_with("Saved "))
+        .skip_while(|line| !line.contains("saved rate"));
+    let compared = section.filter(|line| line.matches(" %").count() == 3);
     assert!(
         compared
             .map(|line| line.starts_with("put at 800/s"))
