@@ -194,12 +194,20 @@ impl<'a> Moment<'a> {
             let mut waits = self.all(leader, shard, Cause::Peer);
             self.for_peer(leader, waits.find(|wait| wait.peer == Some(own))?)
         };
-        self.stopped(own, shard)
+        // While the commit waits for a follower's disk, stalls of other cores delay nothing.
+        let follower_disk = || {
+            self.commit(leader, shard)
+                .filter(|blame| blame.cause == Cause::Disk && blame.member != leader)
+        };
+        self.job(leader, shard)
+            .or_else(|| self.job(own, shard))
+            .or_else(|| self.paused(leader))
+            .or_else(follower_disk)
+            .or_else(|| self.stopped(own, shard))
             .or_else(|| self.election(own, shard))
             .or_else(|| self.stopped(leader, shard))
             .or_else(|| self.election(leader, shard))
-            .or_else(|| self.job(leader, shard))
-            .or_else(|| self.job(own, shard))
+            .or_else(|| self.replacement(leader, shard))
             .or_else(|| self.commit(own, shard))
             .or_else(|| self.commit(leader, shard))
             .or_else(|| self.majority(leadership))
@@ -214,9 +222,48 @@ impl<'a> Moment<'a> {
             .or(Some(Cause::Election.at(former)))
     }
 
+    /// An isolated leader learns late that its peers are electing another one.
+    fn replacement(&self, leader: Id, shard: u32) -> Option<Blame> {
+        let has_replaced = self.timeline.members.iter().any(|(id, member)| {
+            let elections = self
+                .all(*id, shard, Cause::Election)
+                .filter(|election| election.peer == Some(leader));
+            elections
+                .flat_map(|election| member.leaders_at(election.span.end_us))
+                .any(|next| next.shard == shard && next.leader != leader)
+        });
+        has_replaced.then(|| Cause::Election.at(leader))
+    }
+
+    /// Returns the job that holds up later writes. It includes short absences of its core, but not one that has made it long.
     fn job(&self, id: Id, shard: u32) -> Option<Blame> {
         let mut causes = [Cause::LargeDeletion, Cause::LargeWrite, Cause::Apply].into_iter();
-        causes.find_map(|cause| self.find(id, shard, cause))
+        let job = causes.find_map(|cause| self.all(id, shard, cause).next())?;
+        let is_absent = self.of(id).any(|stall| {
+            matches!(stall.cause, Cause::Pause | Cause::Cpu)
+                && stall.longest_us > job.longest_us / 2
+        });
+        match job.cause {
+            _ if is_absent => None,
+            Cause::Apply => self.applied_write(id, job).or(Some(Cause::Apply.at(id))),
+            cause => Some(cause.at(id)),
+        }
+    }
+
+    /// Returns the large write that the leader has executed just before a follower's long apply.
+    fn applied_write(&self, follower: Id, apply: &Stall) -> Option<Blame> {
+        let leader = self
+            .leaders(follower)
+            .find(|leadership| Some(leadership.shard) == apply.shard)?
+            .leader;
+        let stalls = &self.timeline.members.get(&leader)?.stalls;
+        let before =
+            (0..MOMENTS).map(|part| apply.span.begin_us - apply.span.length_us() / MOMENTS * part);
+        let write = before.flat_map(|at_us| stalls.at(at_us)).find(|stall| {
+            stall.shard == apply.shard
+                && matches!(stall.cause, Cause::LargeDeletion | Cause::LargeWrite)
+        })?;
+        Some(write.cause.at(leader))
     }
 
     fn commit(&self, id: Id, shard: u32) -> Option<Blame> {
@@ -257,9 +304,9 @@ impl<'a> Moment<'a> {
             true => Cause::Peer.at(peer),
             false => return Some(Cause::Peer.at(peer)),
         };
-        self.stopped(peer, shard)
+        self.job(peer, shard)
+            .or_else(|| self.stopped(peer, shard))
             .or_else(disk)
-            .or_else(|| self.job(peer, shard))
             .or_else(|| self.busy(peer, shard))
             .or_else(|| self.busy(id, shard))
             .or(Some(otherwise))

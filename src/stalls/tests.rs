@@ -116,6 +116,10 @@ fn follows_the_path() {
     check(3, &[(3, Apply, 0, 0, 100)], "m3 to apply entries");
     check(3, &[(3, Election, 1, 0, 100)], "an election after the leader m1");
     check(3, &[(3, Election, 1, 0, 100), (1, Pause, 0, 0, 200)], "a pause of m1");
+    let deletion = [(1, LargeDeletion, 0, -90, -10), (3, Apply, 0, 0, 100), (3, Cpu, 0, 0, 40), (3, Cpu, 0, 50, 90)];
+    check(3, &deletion, "a large deletion at m1");
+    check(1, &[(1, LargeWrite, 0, 0, 100), (1, Cpu, 0, 2, 98)], "a CPU for m1");
+    check(3, &[by(2), (2, Disk, 0, 2, 98), (1, Cpu, 0, 10, 80)], "the disk of m2");
     let both_late = [(1, Peer, 2, 0, 100), (1, Peer, 3, 0, 300), (2, Pause, 0, 0, 99)];
     check_in(&[1, 2, 3], Class::Read, 1, &both_late, "a pause of m2");
 }
@@ -136,6 +140,41 @@ fn does_not_guess() {
     check_in(&[1, 3], Class::Write, 1, &short_syncs, "a response of 2");
     check_in(&[1, 2, 3], Class::Local, 3, &[(1, Pause, 0, 0, 100)], UNKNOWN);
     check_in(&[2, 3], Class::Write, 1, &[(3, Election, 1, 0, 100)], "an election after the leader 1");
+}
+
+/// Goal: a follower's election counts for requests at the former leader only if it has replaced that leader.
+#[test]
+fn isolated_leader() {
+    for next in [1, 2] {
+        let (mut timeline, span) = (timeline(&[1], &[], &[]), span(0, 100));
+        let leaders = vec![Leadership {
+            at_us: span.end_us,
+            shard: 0,
+            leader: Id(next),
+            voters: 3,
+        }];
+        let stalls = vec![stall(Election, 1, span)];
+        timeline.add(
+            Recording {
+                id: Id(3),
+                now_us: span.end_us,
+                leaders,
+                stalls,
+                ..Recording::default()
+            },
+            0,
+        );
+        let request = Request {
+            member: Some(Id(1)),
+            shard: None,
+            class: Class::Write,
+            span,
+        };
+        assert_eq!(
+            timeline.blame_at(&request, 50_000),
+            (next == 2).then(|| Election.at(Id(1)))
+        );
+    }
 }
 
 /// Goal: a stall of another shard at the leader counts only if both shards share a core, or if it is a pause.
@@ -282,6 +321,7 @@ fn any_numbers() {
                 ..executing(0)
             };
             let recording = Recording {
+                cores: 0,
                 id: Id(id),
                 name: String::new(),
                 since_us: any(),
