@@ -172,20 +172,16 @@ impl Evidence {
             let has_delayed = [timed.sent_ns, timed.end_ns]
                 .iter()
                 .any(|ns| stall.span_ns.contains(ns));
+            let ends_soon_after =
+                timed.end_ns < stall.span_ns.end + (stall.span_ns.end - stall.span_ns.start);
             match stall.cause {
-                Cause::Pause if self.have_members_paused(span(&stall.span_ns)) => {
+                // A thread that was ready to run sees a pause of the machine as a wait for a CPU.
+                Cause::Pause | Cause::Cpu if self.have_members_paused(span(&stall.span_ns)) => {
                     Some(Origin::Machine)
                 }
                 _ if has_delayed => own,
-                // A member on this machine may have paused too, without a record of it.
-                Cause::Pause
-                    if self
-                        .members
-                        .iter()
-                        .any(|member| member.is_local && !member.has_recording) =>
-                {
-                    at_member().or(own)
-                }
+                // The thread may need further turns to catch up, and members on its machine may have paused unnoticed.
+                Cause::Pause if ends_soon_after => at_member().or(own),
                 _ => at_member(),
             }
         })
@@ -318,7 +314,7 @@ mod tests {
             (
                 100,
                 Cause::Pause,
-                102..201,
+                102..198,
                 false,
                 "a pause of the generator or its machine",
             ),
@@ -330,8 +326,8 @@ mod tests {
                 "a pause of the whole machine",
             ),
             (100, Cause::Pause, 150..160, true, "a pause of m1"),
-            (100, Cause::Cpu, 110..190, true, "a pause of m1"),
-            (100, Cause::Pause, 102..198, false, "an unknown cause"),
+            (100, Cause::Busy, 110..190, true, "a pause of m1"),
+            (100, Cause::Pause, 102..145, false, "an unknown cause"),
         ] {
             let spike = spike(sent_ms, cause, stall_ms, has_member_paused);
             assert_eq!(

@@ -46,8 +46,8 @@ fn section(section: &Section) -> Element {
 
 fn block(block: &Block, has_neighbour: bool) -> Element {
     match block {
-        Block::Headline(text) => headline(text),
-        Block::Text(text) => Element::new("p").text(text),
+        Block::Headline(text) => paragraph(text).attribute("class", "headline"),
+        Block::Text(text) => paragraph(text),
         Block::Warning(text) => Element::new("p")
             .attribute("class", "warning")
             .attribute("role", "alert")
@@ -65,17 +65,16 @@ fn block(block: &Block, has_neighbour: bool) -> Element {
     }
 }
 
-/// Sets the command of a conclusion apart, so that one click selects it.
-fn headline(text: &str) -> Element {
-    let paragraph = Element::new("p").attribute("class", "headline");
-    match text
-        .strip_prefix("Run `")
-        .and_then(|rest| rest.split_once('`'))
+/// Sets each command between backticks apart, so that one click selects it.
+fn paragraph(mut text: &str) -> Element {
+    let mut paragraph = Element::new("p");
+    while let Some((before, rest)) = text.split_once('`')
+        && let Some((command, after)) = rest.split_once('`')
     {
-        Some((command, rest)) => paragraph
-            .text("Run ")
-            .child(Element::new("code").text(command))
-            .text(rest),
-        None => paragraph.text(text),
+        paragraph = paragraph
+            .text(before)
+            .child(Element::new("code").text(command));
+        text = after;
     }
+    paragraph.text(text)
 }

@@ -9,6 +9,8 @@ use super::{Axis, SERIES_COLOURS};
 
 /// Points of a line up to which each one is marked.
 const MARKED_POINTS_MAX: usize = 8;
+/// Series of dots that get their name in the chart.
+const LABELS_MAX: usize = 4;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct LineChart {
@@ -68,7 +70,7 @@ impl LineChart {
         let x = Ruler::fit(&self.x, points.clone().map(|point| point.0))?;
         let y = Ruler::fit(&self.y, points.map(|point| point.1))?;
         Some(plot(x, y, (width, 420), 56, |canvas| {
-            for line in &self.lines {
+            for (number, line) in self.lines.iter().enumerate() {
                 let colour = series(line.colour);
                 // The style sheet dashes lines of width 3. Plotters would write an element for each dash.
                 let width = match line.stroke {
@@ -80,6 +82,7 @@ impl LineChart {
                         piece
                             .iter()
                             .take(1)
+                            .filter(|_| number < LABELS_MAX)
                             .for_each(|point| canvas.label(*point, &line.name, colour));
                     } else if piece.len() > 1 {
                         canvas.line(piece, colour, width);

@@ -19,8 +19,8 @@ const SHARES_MAX: usize = 4;
 const SPIKE_ROWS_MAX: usize = 10;
 /// Runs with a chart: those with the highest spikes.
 const CHARTS_MAX: usize = 4;
-/// Causes with a colour of their own. One more colour is for all others, and grey is for the median.
-const COLOURS_MAX: usize = SERIES_COLOURS - 2;
+/// Colour of the median, and of the causes for which no other colour is left.
+const GREY: usize = SERIES_COLOURS - 1;
 
 /// Says what the slowest requests have waited for, and what to do. Says nothing without a known cause or a spike.
 pub(super) fn advice(shown: &Shown<'_>) -> Option<Block> {
@@ -125,12 +125,12 @@ pub(super) fn spikes(shown: &Shown<'_>) -> Vec<Block> {
     }
     let mut runs = shown.rows(|run| run.tail.as_ref().filter(|tail| !tail.spikes.is_empty()));
     runs.sort_by_key(|(_, tail)| Reverse(tail.spikes[0].latency_ns));
-    let mut coloured = distinct(all.iter().map(|(_, spike)| spike.reason.text.as_str()));
-    coloured.truncate(COLOURS_MAX);
+    let causes = distinct(all.iter().map(|(_, spike)| spike.reason.text.as_str()));
+
     let charts = runs
         .iter()
         .take(CHARTS_MAX)
-        .map(|(run, tail)| chart(shown, run, tail, &coloured));
+        .map(|(run, tail)| chart(shown, run, tail, &causes));
     let table = shown
         .table(&all[..all.len().min(SPIKE_ROWS_MAX)])
         .number("at", |(_, spike)| format!("{:.2} s", spike.at_seconds))
@@ -143,36 +143,23 @@ pub(super) fn spikes(shown: &Shown<'_>) -> Vec<Block> {
     charts.chain([table.block()]).collect()
 }
 
-fn chart(shown: &Shown<'_>, run: &Run<'_>, tail: &Tail, coloured: &[&str]) -> Block {
-    let colour_of = |spike: &Spike| {
-        coloured
+fn chart(shown: &Shown<'_>, run: &Run<'_>, tail: &Tail, causes: &[&str]) -> Block {
+    let dots = causes.iter().enumerate().filter_map(|(colour, text)| {
+        let own = tail
+            .spikes
             .iter()
-            .position(|text| *text == spike.reason.text)
-            .unwrap_or(COLOURS_MAX)
-    };
-    let dots = distinct(tail.spikes.iter().map(colour_of))
-        .into_iter()
-        .map(|colour| {
-            let own = tail
-                .spikes
-                .iter()
-                .filter(|spike| colour_of(spike) == colour);
-            Line {
-                name: coloured
-                    .get(colour)
-                    .copied()
-                    .unwrap_or("other causes")
-                    .to_owned(),
-                colour,
-                stroke: Stroke::Dots,
-                points: own
-                    .map(|spike| (spike.at_seconds, spike.latency_ns as f64))
-                    .collect(),
-            }
-        });
+            .filter(|spike| spike.reason.text == *text);
+        let points = Vec::from_iter(own.map(|spike| (spike.at_seconds, spike.latency_ns as f64)));
+        (!points.is_empty()).then(|| Line {
+            name: (*text).to_owned(),
+            colour: colour.min(GREY),
+            stroke: Stroke::Dots,
+            points,
+        })
+    });
     let median = slowest_request(run.result).map(|done| Line {
         name: format!("{} p50", done.name),
-        colour: SERIES_COLOURS - 1,
+        colour: GREY,
         stroke: Stroke::Dashed,
         points: curves::medians(done, run.result.duration),
     });
