@@ -334,7 +334,10 @@ mod tests {
                 (spike.reason.text.as_str(), spike.latency_ns),
                 (expected, 100 * MS)
             );
-            assert!(spike.coincidences.is_empty());
+            assert_eq!(
+                spike.coincidences.is_empty(),
+                spike.reason.cause != Cause::Unknown
+            );
         }
     }
 
