@@ -43,13 +43,17 @@ impl Retained {
     /// Adds a stall. It replaces earlier reports of the same stall.
     pub fn add_stall(&mut self, mut new: Stall) {
         let recent = self.seconds.iter_mut().rev().take(2);
-        for stalls in recent.map(|kept| &mut kept.1).chain([&mut self.stalls]) {
+        let begin_us = new.span.begin_us;
+        let near = recent.filter(|kept| begin_us <= kept.0.end_us + GAP_US_MAX);
+        for stalls in near.map(|kept| &mut kept.1).chain([&mut self.stalls]) {
             stalls.retain(|old| !absorb(&mut new, old));
         }
-        self.stalls.push(new);
-        if self.stalls.len() > STALLS_MAX {
-            self.stalls.sort_by_key(|stall| Reverse(worth(stall)));
-            self.stalls.pop();
+        if self.stalls.len() < STALLS_MAX {
+            self.stalls.push(new);
+        } else if let Some(least) = self.stalls.iter_mut().min_by_key(|old| worth(old))
+            && worth(least) < worth(&new)
+        {
+            *least = new;
         }
     }
 

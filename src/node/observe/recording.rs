@@ -109,6 +109,13 @@ fn longest_wait(recording: Recording) -> Option<(String, f64)> {
         .iter()
         .copied()
         .max_by_key(|call| call.span().length_us());
+    let lengths_us = recording.stalls.iter().map(|stall| stall.longest_us.into());
+    let longest_us = lengths_us
+        .chain(slowest.map(|call| call.span().length_us()))
+        .max()?;
+    if (longest_us as f64) < LOGGED_MS_MIN * 1e3 {
+        return None;
+    }
     let mut timeline = Timeline::default();
     timeline.add(recording, 0);
     let stalls = timeline.incidents(now_us).into_iter();
