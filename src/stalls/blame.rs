@@ -22,6 +22,8 @@ const MOMENTS: i64 = 16;
 const EXPLAINED_MIN: usize = 5;
 /// Most [pipelined](Cause::is_pipelined) waits that one request goes through, one after the other.
 const PIPELINED_WAITS_MAX: i64 = 6;
+/// Most turns of cores that a commit or an election waits for.
+const TURNS_MAX: i64 = 12;
 /// Shortest wait for a peer that counts against the link. A shorter pause of the peer may have gone unnoticed.
 const LINK_US_MIN: u32 = 20_000;
 
@@ -133,6 +135,18 @@ impl<'a> Moment<'a> {
                     .map(|stall| (*id, stall)),
             );
         }
+        // A commit or an election needs only a few turns of a core. Far shorter stalls of cores have not made it long.
+        let waits = stalls
+            .iter()
+            .filter(|(_, stall)| matches!(stall.cause, Cause::Commit | Cause::Election));
+        let wait_us = waits
+            .map(|(_, wait)| i64::from(wait.longest_us))
+            .max()
+            .unwrap_or(0);
+        let core_us_min = wait_us.min(request.span.length_us()) / TURNS_MAX;
+        stalls.retain(|(_, stall)| {
+            !stall.cause.stops_core() || stall.span.length_us() >= core_us_min
+        });
         Moment {
             timeline,
             request,
@@ -215,11 +229,28 @@ impl<'a> Moment<'a> {
             .or_else(|| self.busy(leader, shard))
     }
 
-    /// An election after a pause of the leader counts as that pause.
+    /// An election during a pause of the leader, or without a majority, has that cause.
     fn election(&self, id: Id, shard: u32) -> Option<Blame> {
         let former = self.all(id, shard, Cause::Election).next()?.peer?;
         self.stopped(former, shard)
+            .or_else(|| self.absent_majority(id))
             .or(Some(Cause::Election.at(former)))
+    }
+
+    /// Returns a member that is paused or down, if too few others are left to elect a leader.
+    fn absent_majority(&self, id: Id) -> Option<Blame> {
+        let covers = |id, at_us| self.timeline.covers(id, at_us);
+        let election = self.of(id).find(|stall| stall.cause == Cause::Election)?;
+        let absent = Vec::from_iter(self.timeline.members.keys().filter_map(|&other| {
+            let was_down = !covers(other, self.at_us) && covers(other, election.span.end_us);
+            self.paused(other)
+                .or(was_down.then(|| Cause::Peer.at(other)))
+        }));
+        let voters = self.leaders(id).next()?.voters;
+        absent
+            .first()
+            .copied()
+            .filter(|_| absent.len() >= voters.div_ceil(2))
     }
 
     /// An isolated leader learns late that its peers are electing another one.
@@ -297,10 +328,17 @@ impl<'a> Moment<'a> {
             return disk();
         }
         let otherwise = match self.timeline.covers(peer, self.at_us) {
-            true if wait.longest_us >= LINK_US_MIN => Blame {
-                peer: Some(id),
-                ..Cause::Link.at(peer)
-            },
+            // A peer that has started during the wait had to recover first.
+            true if wait.longest_us >= LINK_US_MIN
+                && self
+                    .timeline
+                    .covers(peer, self.at_us - i64::from(wait.longest_us)) =>
+            {
+                Blame {
+                    peer: Some(id),
+                    ..Cause::Link.at(peer)
+                }
+            }
             true => Cause::Peer.at(peer),
             false => return Some(Cause::Peer.at(peer)),
         };

@@ -99,7 +99,7 @@ impl Cause {
             Cause::LargeWrite => "Find the client with `kontiki ctl top`, and split its writes.",
             Cause::Apply => "Look for large writes and deletions, or give the member a faster CPU.",
             Cause::Disk => "Check it with `kontiki preflight`.",
-            Cause::Peer => "Check that member with `kontiki explain`, and its link with `kontiki tune`.",
+            Cause::Peer => "Check in its log whether it was down, and its link with `kontiki tune`.",
             Cause::Link => "Check its latency with `kontiki tune`, and look for lost packets.",
             Cause::Election => "Read that member's log, and check the timeouts with `kontiki tune`.",
             Cause::Memory => "Send fewer large requests at a time, or raise --memory-budget-bytes.",

@@ -76,25 +76,44 @@ impl Timeline {
         };
         let mut slowest: Vec<_> = groups.into_iter().map(share).collect();
         slowest.sort_by(|first, second| second.percent.total_cmp(&first.percent));
-        let advice = slowest.first().map(
-            |Share {
-                 cause,
-                 text,
-                 percent,
-                 ..
-             }| {
-                format!(
-                    "{percent:.0} % of the slowest requests waited for {text}. {}",
-                    cause.remedy()
-                )
-            },
-        );
+        let advice = self.advice(&slowest);
         Summary {
             calls,
             slow_calls: taken,
             slowest,
             advice,
         }
+    }
+
+    fn advice(&self, slowest: &[Share]) -> Option<String> {
+        let Share {
+            cause,
+            text,
+            percent,
+            ..
+        } = slowest.first()?;
+        let advice = format!(
+            "{percent:.0} % of the slowest requests waited for {text}. {}",
+            cause.remedy()
+        );
+        let unseen = self.incidents(0).into_iter().find(|stall| {
+            stall.cause.stops_core()
+                && slowest
+                    .iter()
+                    .all(|share| 2.0 * share.longest_ms < stall.longest_ms)
+        });
+        Some(match unseen {
+            Some(Incident {
+                member,
+                text,
+                longest_ms,
+                ..
+            }) => format!(
+                "Any clients of {member} waited up to {longest_ms:.0} ms for {text}, before it could measure them. \
+                 Apart from that, {advice}"
+            ),
+            None => advice,
+        })
     }
 
     /// Returns the longest stall for each member and cause, from the longest down.

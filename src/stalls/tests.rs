@@ -216,6 +216,33 @@ fn other_shards() {
     }
 }
 
+/// Goal: a lost majority is named, and neither the healthy leader nor its short waits for a CPU.
+#[test]
+#[rustfmt::skip]
+fn lost_majority() {
+    let short_waits = (0..16).map(|at| (1, Cpu, 0, at * 25 / 4 + 1, at * 25 / 4 + 5));
+    let rows = Vec::from_iter(short_waits.chain([(1, Commit, 2, 0, 100)]));
+    check_in(&[1], Class::Write, 1, &rows, "a response of 2");
+    let paused = [(1, Election, 1, 0, 100), (2, Pause, 0, 0, 100), (3, Pause, 0, 0, 100)];
+    check(1, &paused, "a pause of m2");
+    check(1, &paused[..2], "an election after the leader m1");
+    // The recording of m2 begins during the wait.
+    check(1, &[(1, Commit, 2, -1_500, 100)], "a response of m2");
+}
+
+/// Goal: the advice does not hide a pause that has ended before the member read its requests.
+#[test]
+fn pause_without_calls() {
+    let summary = timeline(
+        &[3],
+        &[(3, Pause, 0, 0, 600)],
+        &[call(1, 700, executing(8))],
+    )
+    .summary();
+    let advice = summary.advice.expect("a slow call");
+    assert!(advice.starts_with("Any clients of m3 waited up to 600 ms for a pause of m3"));
+}
+
 /// Goal: the summary weighs calls by their counts up to one percent, and the list of stalls has no consequences.
 #[test]
 fn summarises() {
