@@ -19,7 +19,7 @@ pub(crate) struct Recordings {
 }
 
 impl Recordings {
-    /// Asks these endpoints, and then the other members of their cluster. Returns `None` if no endpoint has a recording.
+    /// Reads the cluster of the first endpoint with a recording, through these endpoints or else its client URLs.
     pub(crate) fn fetch(endpoints: &mut [Client], seconds: usize) -> Option<Recordings> {
         let found = in_parallel(endpoints.iter_mut(), |member| fetch(member, seconds));
         let client = &mut endpoints[found.iter().position(Option::is_some)?];
@@ -28,6 +28,10 @@ impl Recordings {
             linearizable: false,
         });
         let members = list.map(|list| list.members).unwrap_or_default();
+        // Without the permission to list the members, all endpoints count.
+        found.retain(|(of, _)| {
+            members.is_empty() || members.iter().any(|member| of.id == Id(member.id))
+        });
         let lacks = |found: &[(Recording, i64)], id| found.iter().all(|(of, _)| of.id != Id(id));
         let others = members.iter().filter(|member| lacks(&found, member.id));
         let others = in_parallel(others, |member| {

@@ -10,7 +10,7 @@ use crate::connect::stalls::Recordings;
 /// Causes that delay heartbeats or syncs. Jobs of several turns do not.
 const CAUSES: [Cause; 4] = [Cause::Pause, Cause::Cpu, Cause::LongTurn, Cause::Disk];
 
-/// Returns the stalls from the longest down, or `None` if no long delay decides the advice or no member has a recording.
+/// Returns the stalls from the longest down, or `None` if no long delay decides the advice or recordings are missing.
 pub(super) fn limiting(
     members: &mut [Client],
     pages: &[(String, Metrics)],
@@ -26,7 +26,8 @@ pub(super) fn limiting(
             && stall.longest_ms >= delay_ms / 2.0
             && (leaders.contains(&stall.member) || has_delayed_majority(&recordings, stall))
     });
-    Some(stalls)
+    // A member without a recording may have had the stall.
+    (!stalls.is_empty() || recordings.missing.is_empty()).then_some(stalls)
 }
 
 fn leader_id(page: &Metrics) -> Option<Id> {
