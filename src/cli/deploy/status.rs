@@ -114,8 +114,14 @@ fn snapshot_fault(report: &Report) -> Option<&'static str> {
 fn surplus_snapshots(inventory: &Inventory, state: &State) -> Option<String> {
     let keep = inventory.backup.as_ref()?.keep.get();
     let count: u64 = state.report.value("snapshots")?.parse().ok()?;
-    (count > u64::from(keep)).then(|| format!("{} has {count} snapshots, but keep is {keep}. Those of another or an unknown history stay until you \
-             delete them; see `journalctl -u kontiki-backup` there", state.host.name))
+    (count > u64::from(keep)).then(|| {
+        format!(
+            "{} has {count} snapshots, but keep is {keep}. \
+             Those of another or an unknown history stay until you \
+             delete them; see `journalctl -u kontiki-backup` there",
+            state.host.name
+        )
+    })
 }
 
 fn snapshot_age_seconds(report: &Report) -> Option<i64> {

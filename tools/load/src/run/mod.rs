@@ -304,7 +304,10 @@ fn run_told(
         record.finish()?;
     }
     if let Some(endpoint) = found.relay() {
-        result.notes.push(format!("{endpoint} passes requests on to another cluster, as during a migration: the figures are of both together"));
+        result.notes.push(format!(
+            "{endpoint} passes requests on to another cluster, as during a migration: \
+             the figures are of both together"
+        ));
     }
     for why in &found.down {
         result

@@ -83,11 +83,19 @@ fn main_share<'s, 'a>(shown: &'s Shown<'a>) -> Option<(&'s Run<'a>, &'a OpResult
 fn missing_recordings(run: &RunResult) -> Option<String> {
     let (tail, members) = (run.tail.as_ref()?, run.target.members as usize);
     Some(match tail.recorded.len() {
-0 if run.target.program == "etcd" => "etcd records no stalls.".to_owned(),
-0 => "No member's stalls were read: that needs a Kontiki that records them, its metrics, and no proxy.".to_owned(),
-read if read < members => format!("Only {read} of {members} members' stalls were read: check that --endpoints names all."),
-_ => format!("The members' stalls are complete only for the first {:.0} s.", tail.recorded_seconds?),
-})
+        0 if run.target.program == "etcd" => "etcd records no stalls.".to_owned(),
+        0 => "No member's stalls were read: that needs a Kontiki that records them, \
+              its metrics, and no proxy."
+            .to_owned(),
+        read if read < members => format!(
+            "Only {read} of {members} members' stalls were read. \
+             The others are down, too old, or not in --endpoints."
+        ),
+        _ => format!(
+            "The members' stalls are complete only for the first {:.0} s.",
+            tail.recorded_seconds?
+        ),
+    })
 }
 
 pub(super) fn table(shown: &Shown<'_>) -> Vec<Block> {
