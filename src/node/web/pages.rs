@@ -20,6 +20,7 @@ use super::console;
 use super::gateway::{self, Pieces, RequestBody};
 use super::http::{self, Check, Page, Route};
 use super::v2;
+use crate::budget::Share;
 use crate::calls::ask::ShardClient;
 use crate::calls::connections::{Client, Offer};
 use crate::calls::edge::Edge;
@@ -236,8 +237,11 @@ impl Pages {
         let metrics = Arc::clone(&self.edge.config.metrics);
         let text = RECORDINGS.run(move || serde_json::to_string(&metrics.recording(seconds)));
         match text.await {
-            Ok(text) => Page::json(200, text.expect("a recording has no maps")),
-            Err(_) => http::unavailable_page(&status::TOO_MANY_REQUESTS),
+            // Over HTTP/1.1, a page goes into its connection's buffer whole, even if the client reads nothing.
+            Ok(text) if !self.edge.budget.is_half_full(Share::Buffers) => {
+                Page::json(200, text.expect("a recording has no maps"))
+            }
+            _ => http::unavailable_page(&status::TOO_MANY_REQUESTS),
         }
     }
 
