@@ -163,11 +163,16 @@ impl<'a> Moment<'a> {
             Some(Some(Cause::Transfer)) => None,
             _ => leaders().find_map(|leadership| self.in_shard(own, leadership)),
         };
-        let by_stage = || match stage? {
-            Some(cause) => Some(cause.at(own)),
-            None => leaders()
+        let missing_leader = || {
+            leaders()
                 .find(|leadership| !self.timeline.covers(leadership.leader, self.at_us))
-                .map(|leadership| Cause::Peer.at(leadership.leader)),
+                .map(|leadership| Cause::Peer.at(leadership.leader))
+        };
+        let by_stage = || match stage? {
+            // A follower's writes also stay in its queue while the leader does not respond.
+            Some(Cause::Queue) => missing_leader().or(Some(Cause::Queue.at(own))),
+            Some(cause) => Some(cause.at(own)),
+            None => missing_leader(),
         };
         self.paused(own)
             .or_else(in_shard)

@@ -230,6 +230,22 @@ fn lost_majority() {
     check(1, &[(1, Commit, 2, -1_500, 100)], "a response of m2");
 }
 
+/// Goal: a follower's queue gets no blame while its leader may be down.
+#[test]
+fn queue_behind_a_missing_leader() {
+    let queued = Stages {
+        queued_us: 800_000,
+        ..executing(1)
+    };
+    let cause = |members| {
+        timeline(members, &[], &[call(1, 900, queued)])
+            .summary()
+            .slowest[0]
+            .cause
+    };
+    assert_eq!([cause(&[3]), cause(&[1, 3])], [Peer, Queue]);
+}
+
 /// Goal: the advice does not hide a pause that has ended before the member read its requests.
 #[test]
 fn pause_without_calls() {
