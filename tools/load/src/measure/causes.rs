@@ -14,6 +14,8 @@ use crate::workload::Kind;
 
 /// Lowest latency of a spike, as a multiple of its operation's median.
 const SPIKE_FACTOR: u64 = 4;
+/// Latency that is a spike in any run. A long stall in a short run raises the median too.
+const SPIKE_NS_CERTAIN: u64 = 250_000_000;
 /// Uncertainty of the begin of a pause, which a sleeping thread notices late.
 const PAUSE_MARGIN_US: i64 = 10_000;
 
@@ -79,9 +81,9 @@ impl Evidence {
         );
         let mut peaks = Slowest::spikes(&self.slowest);
         peaks.retain(|peak| {
-            medians_ns
-                .get(peak.kind.name())
-                .is_none_or(|median_ns| peak.latency_ns() >= SPIKE_FACTOR * median_ns)
+            medians_ns.get(peak.kind.name()).is_none_or(|median_ns| {
+                peak.latency_ns() >= SPIKE_NS_CERTAIN.min(SPIKE_FACTOR * median_ns)
+            })
         });
         Tail {
             slowest: Kind::ALL
