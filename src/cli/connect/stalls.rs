@@ -16,6 +16,8 @@ pub(crate) struct Recordings {
     pub(crate) seconds: i64,
     /// Names of the members without a recording.
     pub(crate) missing: Vec<String>,
+    /// Set if the endpoint did not list the members, so that more may be missing.
+    pub(crate) lacks_member_list: bool,
 }
 
 impl Recordings {
@@ -49,6 +51,7 @@ impl Recordings {
             now_us: micros(now()),
             seconds: 0,
             missing: Vec::new(),
+            lacks_member_list: members.is_empty(),
         };
         for member in members.iter().filter(|member| lacks(&found, member.id)) {
             all.timeline.set_name(Id(member.id), &member.name);

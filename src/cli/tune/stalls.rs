@@ -22,7 +22,10 @@ pub(super) fn limiting(
     let leaders = Vec::from_iter(ids.map(|id| recordings.timeline.name(id)));
     let mut stalls = recordings.timeline.incidents(recordings.now_us);
     stalls.retain(|stall| {
+        // An entry waits for two syncs at most. A longer wait is not among the measured delays.
+        let is_measured = stall.cause != Cause::Disk || stall.longest_ms <= 3.0 * delay_ms;
         CAUSES.contains(&stall.cause)
+            && is_measured
             && stall.longest_ms >= delay_ms / 2.0
             && (leaders.contains(&stall.member) || has_delayed_majority(&recordings, stall))
     });

@@ -1,6 +1,7 @@
 //! Measurements and advice as text.
 
 use kontiki_engine::base::advice::Advice;
+use kontiki_node::client::shown;
 use kontiki_node::observe::advice::metrics::Metrics;
 use kontiki_node::observe::advice::timeouts::{Delays, SHARES};
 use kontiki_stalls::Incident;
@@ -44,11 +45,7 @@ fn print_stalls(stalls: &[Incident]) {
     };
     say!("\nStalls that limit the timeout:");
     for stall in stalls {
-        let (ms, age, text) = (
-            stall.longest_ms,
-            stall.age_seconds,
-            stall.text.escape_debug(),
-        );
+        let (ms, age, text) = (stall.longest_ms, stall.age_seconds, shown(&stall.text));
         say!("{ms:10.1} ms  waiting for {text}, {age:.0} s ago");
     }
     say!("{}", longest.cause.remedy());

@@ -22,6 +22,8 @@ use crate::terminal::{print, print_line};
 
 /// Rows of each table in the text.
 const ROWS_MAX: usize = 6;
+const NO_RECORDING: &str = "\nNo recording of slow requests was read: the member is overloaded, of an older version, \
+                            or serves no HTTP on this port.\n";
 
 #[derive(Args)]
 pub(crate) struct Explain {
@@ -41,6 +43,7 @@ struct Latency {
     summary: Summary,
     stalls: Vec<Incident>,
     unrecorded_members: Vec<String>,
+    lacks_member_list: bool,
 }
 
 struct Report {
@@ -63,12 +66,12 @@ impl Explain {
         let latency = Recordings::fetch(&mut connected, self.seconds.into()).map(Latency::of);
         match out.format {
             Format::Simple => {
-                let texts = reports.iter().map(Report::text);
-                print(
-                    texts
-                        .chain(latency.as_ref().map(Latency::text))
-                        .collect::<String>(),
-                )?;
+                let latency = match &latency {
+                    Some(latency) => latency.text(),
+                    None if connected.is_empty() => String::new(),
+                    None => NO_RECORDING.to_owned(),
+                };
+                print(reports.iter().map(Report::text).collect::<String>() + &latency)?;
             }
             Format::Json => print_line(
                 reports
@@ -139,6 +142,7 @@ impl Latency {
             summary: recordings.timeline.summary(),
             stalls: recordings.timeline.incidents(recordings.now_us),
             unrecorded_members: recordings.missing,
+            lacks_member_list: recordings.lacks_member_list,
         }
     }
 
@@ -170,6 +174,10 @@ impl Latency {
                 "  {age:3.0} s  {longest_ms:7.1} ms  {}\n",
                 shown(&stall.text)
             );
+        }
+        if !text.is_empty() && self.lacks_member_list {
+            text += "\nOnly the members in --endpoints were read. To find all, ask a voter, \
+                     with --user if it has authentication.\n";
         }
         if !text.is_empty() && !self.unrecorded_members.is_empty() {
             let names = shown(&self.unrecorded_members.join(", "));
