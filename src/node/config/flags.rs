@@ -378,7 +378,7 @@ pub const FLAGS: &[Flag] = &[
     no_meaning("disable-log-sampling", Bool, "false", Observability, "log lines are not sampled"),
     no_meaning("warning-apply-duration", Duration, "100ms", Observability, SLOW_APPLY),
     works("warning-unary-request-duration", Duration, "300ms", Observability, "Log unary requests that take longer than this, at most one per second; 0: never."),
-    works("listen-metrics-urls", Text, "", Observability, "Additional URLs that serve only /metrics, /health, /livez, /readyz and /version."),
+    works("listen-metrics-urls", Text, "", Observability, "Additional URLs that serve only /metrics, /debug/stalls, /health, /livez, /readyz and /version."),
     works("listen-client-http-urls", Text, "", Observability, "URLs for the HTTP endpoints and the JSON gateway. If set, --listen-client-urls serve only gRPC."),
     works("enable-v2", Bool, "false", Observability, "Serve the v2 API of etcd 3.5 at /v2/."),
     works("enable-grpc-gateway", Bool, "true", Observability, "Serve the gRPC calls as JSON at /v3/."),
