@@ -237,6 +237,18 @@ pub(super) fn file_calls(inventory: &Inventory, host: &Host, report: &Report) ->
     calls
 }
 
+/// Returns the calls of `host.sh` that check the addresses, ports and log disk. They need no package.
+pub(super) fn layout_calls(host: &Host) -> String {
+    let mut calls = String::from_iter(
+        host.peer_address
+            .map(|address| format!("check_address {address}\n")),
+    );
+    for socket in [host.client_socket(), host.peer_socket()] {
+        calls += &format!("check_port '{socket}'\n");
+    }
+    calls + "check_log_disk\n"
+}
+
 /// Returns a warning if `root-password-file` may lock out the clients of restored or migrated data.
 pub(super) fn users(inventory: &Inventory, restores: bool) -> Option<&'static str> {
     inventory.root_password_file.as_ref()?;

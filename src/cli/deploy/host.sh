@@ -121,8 +121,12 @@ check_port() {
 }
 
 # Fails without the mount, which would later hide a new log.
+check_log_disk() {
+    [ -z "$log_disk" ] || mountpoint --quiet "$log_disk" || fail "log-disk: $log_disk is not a mount point; mount the disk there"
+}
+
 prepare_log_disk() {
-    mountpoint --quiet "$log_disk" || fail "log-disk: $log_disk is not a mount point; mount the disk there"
+    check_log_disk
     mkdir -p --mode 700 "$logs"
     own_logs
     as_member test -w "$logs" || fail "log-disk: the user kontiki cannot write $logs; check the mount and the modes of its parents"

@@ -4,8 +4,8 @@
 //! retired members that still serve, and then restart one member at a time.
 
 use Step::{
-    Activate, Add, AwaitAll, AwaitMember, Bootstrap, Certify, Check, DeleteData, Install, Package,
-    Preflight, Promote, Remove, SetAside, Stage, Start, Stop, Uninstall, Update,
+    Activate, Add, AwaitAll, AwaitMember, Bootstrap, Certify, Check, CheckLayout, DeleteData,
+    Install, Package, Preflight, Promote, Remove, SetAside, Stage, Start, Stop, Uninstall, Update,
 };
 use kontiki_etcd::api::pb::etcdserverpb::Member;
 use kontiki_node::client::ClientError;
@@ -52,6 +52,7 @@ pub(super) enum Staged {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Step {
     Check,
+    CheckLayout,
     Update,
     Package,
     Install,
@@ -76,6 +77,7 @@ impl Step {
     pub(super) fn description(self) -> &'static str {
         match self {
             Check => "check the settings",
+            CheckLayout => "check the addresses, ports and log disk",
             Update => "update and restart; roll back unless a write commits",
             Package => "install the package",
             Install => "install package, certificates and settings",
@@ -281,6 +283,7 @@ impl<'a> Plan<'a> {
             match change {
                 Change::Repair if facts.is_updating => self.push(host, &[Update]),
                 Change::Repair => self.push(host, &[Install, Start, AwaitMember]),
+                Change::CheckRejoin => self.push(host, &[CheckLayout]),
                 Change::RemoveDead => self.push(host, &[Remove]),
                 Change::Empty => self.push(host, &[SetAside]),
                 Change::ResumeJoin | Change::Join => self.push(
@@ -324,6 +327,8 @@ impl<'a> Plan<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Change {
     Repair,
+    /// While the host still has its membership and its data.
+    CheckRejoin,
     RemoveDead,
     Empty,
     /// Before other joins, because a cluster has one learner at a time.
@@ -347,14 +352,19 @@ impl Change {
         Some(match member {
             _ if facts.is_unreachable && !host.retired => &[],
             None if host.retired => &[Change::Clear],
-            None if rejoins => &[Change::Empty, Change::Join],
+            None if rejoins => &[Change::CheckRejoin, Change::Empty, Change::Join],
             None if facts.has_data || facts.lacks_log => return None,
             None => &[Change::Join],
             Some(_) if host.retired && facts.serves => &[Change::Retire, Change::Clear],
             Some(_) if host.retired => &[Change::RemoveDead, Change::Clear],
             Some(_) if facts.serves && facts.is_current && !arguments.restart => &[],
             Some(_) if facts.serves => &[Change::Restart],
-            Some(_) if rejoins => &[Change::RemoveDead, Change::Empty, Change::Join],
+            Some(_) if rejoins => &[
+                Change::CheckRejoin,
+                Change::RemoveDead,
+                Change::Empty,
+                Change::Join,
+            ],
             Some(_) if facts.lacks_log => return None,
             Some(member) if member.is_learner => &[Change::ResumeJoin],
             Some(_) if facts.has_data || facts.is_prepared => &[Change::Repair],

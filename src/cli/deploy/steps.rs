@@ -45,6 +45,7 @@ impl Deployment<'_> {
                 "" => Ok(()),
                 calls => run(calls),
             },
+            Step::CheckLayout => run(&checks::layout_calls(host)),
             Step::Update => self.update(state),
             Step::Package => self.install_package(state),
             Step::Install => self.install(state),
@@ -224,13 +225,7 @@ impl Deployment<'_> {
         } else {
             ""
         };
-        let mut calls = String::from_iter(
-            host.peer_address
-                .map(|address| format!("check_address {address}\n")),
-        );
-        for socket in [host.client_socket(), host.peer_socket()] {
-            calls += &format!("check_port '{socket}'\n");
-        }
+        let calls = checks::layout_calls(host);
         let report = self.ssh(host).run(&format!("{calls}preflight {fix}"))?;
         let mut is_warning = false;
         for line in report.lines() {

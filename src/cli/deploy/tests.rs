@@ -174,12 +174,14 @@ fn losses_need_a_flag() {
     check(
         &[WELL, "voter", "voter"],
         "--rejoin b,c",
-        &format!("b: Remove c: Remove b: SetAside c: SetAside b: {JOIN} c: {JOIN}"),
+        &format!(
+            "b: CheckLayout c: CheckLayout b: Remove c: Remove b: SetAside c: SetAside b: {JOIN} c: {JOIN}"
+        ),
     );
     check(
         &[WELL, "voter"],
         "--rejoin b",
-        &format!("b: Remove SetAside {JOIN}"),
+        &format!("b: CheckLayout Remove SetAside {JOIN}"),
     );
     check(&[WELL], "--remove", "a: Uninstall");
     check(&[WELL], "--remove --delete-data", "a: Uninstall DeleteData");
@@ -193,7 +195,7 @@ fn missing_log_needs_a_flag() {
     check(
         &[WELL, "no-log"],
         "--rejoin b",
-        &format!("b: SetAside {JOIN}"),
+        &format!("b: CheckLayout SetAside {JOIN}"),
     );
     check(
         &["data", "no-log abandoned", "no-log"],

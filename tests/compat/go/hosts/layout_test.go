@@ -94,7 +94,9 @@ func TestOperationsOnTheLayout(t *testing.T) {
 	keys := s.underWrites("moved", s.hosts[:2], func() {
 		h.hasLogDisk = true
 		s.fails("stop its member", "--rejoin", h.name)
-		h.run("systemctl stop kontiki")
+		h.run("systemctl stop kontiki; umount '" + logDisk + "'")
+		s.fails("is not a mount point", "--rejoin", h.name)
+		h.run("test -e /var/lib/kontiki/data/identity; mount --bind '" + logDisk + "' '" + logDisk + "'")
 		s.apply("--rejoin", h.name)
 		s.retired = s.hosts[2:]
 		s.apply()
