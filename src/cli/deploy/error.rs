@@ -78,7 +78,7 @@ pub(crate) enum Error {
     )]
     OtherMember(String, String),
     #[error(
-        "the member {0} cannot move from {1} to {2}; put the old address and port back into the inventory. To change them, retire the host, and then add it with the new values and --rejoin {0}"
+        "the member {0} cannot move from {1} to {2}; put the old address and port back into the inventory. To change them, also after a failed join, first deploy with the old values and `retired: true`. Then deploy with the new values, without `retired`, and with --rejoin {0}"
     )]
     MovedUrl(String, String, String),
     #[error(
