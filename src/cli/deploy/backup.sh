@@ -8,6 +8,13 @@ export ETCDCTL_ENDPOINTS="$1" ETCDCTL_CACERT=/etc/kontiki/ca.crt ETCDCTL_CERT=/e
 labels="history-id lineage.json"
 times=$(ls | sed -n 's/^snapshot-\([0-9T.]*Z\)\.db$/\1/p')
 
+# The member may be restarting. A third argument marks the only retry.
+retry() {
+    [ $# -eq 2 ] || exit 1
+    for _ in $(seq 12); do kontiki ctl endpoint health && break || sleep 5; done
+    exec /bin/sh /etc/kontiki/backup.sh "$@" retry
+}
+
 rm -rf incomplete incomplete.part
 for time in $times; do
     mkdir -p "incomplete/backup-$time"
@@ -15,15 +22,28 @@ for time in $times; do
         if [ -r ".snapshot-$time.db.$label" ]; then cp ".snapshot-$time.db.$label" "incomplete/backup-$time/$label"; fi
     done
 done
+# A member also sends a snapshot while it is cut off. Unlike a health check, this read passes alarms and migrations.
+has_majority=true
+kontiki ctl --local member list >/dev/null || has_majority=false
 output=$(kontiki backup "$PWD/incomplete" --keep "$2" 2>&1) || {
     echo "$output" >&2
-    [ $# -eq 2 ] || exit 1
-    # The member may be restarting. A third argument marks the only retry.
-    for _ in $(seq 12); do kontiki ctl endpoint health && break || sleep 5; done
-    exec /bin/sh /etc/kontiki/backup.sh "$@" retry
+    retry "$@"
 }
 
 saved=$(dirname incomplete/*/manifest.json)
+data=$saved
+[ -e "$saved/shard-1.db" ] || data=$saved/shard-0.db
+unconfirmed=$(unconfirmed_name "$(cat "$saved/history-id" 2>/dev/null)")
+if ! $has_majority; then
+    # A rename replaces only a file.
+    [ ! -d "$unconfirmed" ] || mv "$unconfirmed" incomplete
+    mv -T "$data" "$unconfirmed"
+    sync .
+    rm -rf incomplete
+    echo "The member reaches no majority, so $PWD/$unconfirmed may lack writes: check its peers" >&2
+    retry "$@"
+fi
+
 new="snapshot-${saved#*-}.db"
 has_history=false
 for label in $labels; do
@@ -32,12 +52,12 @@ for label in $labels; do
     sync ".$new.$label"
     has_history=true
 done
-[ -e "$saved/shard-1.db" ] || saved=$saved/shard-0.db
-mv -T "$saved" "$new"
+mv -T "$data" "$new"
 sync .
 echo "$output" | sed 's|/incomplete||; s/backup-\([0-9T.]*Z\)/snapshot-\1.db/g'
 
 if $has_history; then
+    [ ! -e "$unconfirmed" ] || mv "$unconfirmed" incomplete
     for time in $times; do
         # After a crash, a partly removed directory must not look complete.
         [ -e "incomplete/backup-$time" ] || mv "snapshot-$time.db" ".snapshot-$time.db".* incomplete

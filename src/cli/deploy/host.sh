@@ -378,7 +378,7 @@ verify() {
 
 # newest_snapshot HISTORY: prints the path of the last scheduled backup that may have this history.
 newest_snapshot() {
-    for path in $backups/snapshot-*Z.db; do
+    for path in $backups/snapshot-*Z.db ${1:+"$backups/$(unconfirmed_name "$1")"}; do
         [ -e "$path" ] || continue
         history=$(grep -sx '[0-9a-f]\{16\}' "$backups/.${path##*/}.history-id" || true)
         if [ -z "$1" ] || [ "${history:-$1}" = "$1" ]; then echo "path $path"; fi

@@ -1,7 +1,12 @@
-# Times of the scheduled backups. Precedes both host.sh and backup.sh.
+# Names and times of the scheduled backups. Precedes both host.sh and backup.sh.
 backups=/var/lib/kontiki-backups
 timer=/etc/systemd/system/kontiki-backup.timer
 metrics=/var/lib/kontiki-metrics
+
+# unconfirmed_name HISTORY: names the last snapshot without a majority. The next snapshot of that history replaces it.
+unconfirmed_name() {
+    echo "unconfirmed${1:+-$1}.db"
+}
 
 # Prints the time of the newest snapshot, and when the next is due, as metrics for Prometheus.
 backup_metrics() {

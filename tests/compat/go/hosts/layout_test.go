@@ -45,6 +45,7 @@ func TestLayout(t *testing.T) {
 	s := newSite(t, bootHosts(t, 2))
 	h, other, full := s.hosts[0], s.hosts[1], layout{true, true, 3000}
 	h.layout, other.layout = full, full
+	s.more = "backup: {schedule: '2099-01-01', keep: 1}"
 	const disk = " '" + logDisk + "'"
 	h.run("umount" + disk + "; systemd-run --unit squatter systemd-socket-activate --listen 0.0.0.0:3001 true")
 	h.await("ss -ltn | grep :3001")
@@ -67,8 +68,12 @@ func TestLayout(t *testing.T) {
 	}
 	h.layout, other.layout = full, full
 
+	good := h.run("systemctl start kontiki-backup; ls /var/lib/kontiki-backups")
 	other.run("systemctl stop kontiki; rm -r '" + logs + "'; ! systemctl start kontiki")
 	other.await("journalctl | grep 'mount the log disk'")
+	// Without a majority, a backup fails. It keeps its snapshot, and the good one too.
+	contains(t, h.run("cd /var/lib/kontiki-backups; STATE_DIRECTORY=$PWD sh /etc/kontiki/backup.sh "+h.clientURL()+
+		" 1 retry 2>&1 || ls; kontiki ctl snapshot status unconfirmed-*.db; rm *.db"), "reaches no majority", good)
 	h.run("systemctl stop kontiki")
 	other.hasLogDisk = false
 	s.fails("the log disk is missing on m1", "--recover", "m0")
