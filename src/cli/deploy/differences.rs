@@ -29,6 +29,8 @@ pub(super) fn between(
             .keys()
             .map(|path| format!("{}: removed", name_of(path))),
     );
+    let disabled = report.values("disabled");
+    lines.extend(disabled.map(|unit| format!("{unit}: off -> on")));
     lines
 }
 

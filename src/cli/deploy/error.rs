@@ -152,6 +152,8 @@ pub(crate) enum Error {
     Snapshot(String, &'static str),
     #[error("{0} lacks the inventory's backup schedule; --apply installs it")]
     NoSchedule(String),
+    #[error("{1} on {0} is disabled or stopped; --apply enables and starts it")]
+    Disabled(String, String),
     #[error("{}", .0.join("\n"))]
     Status(Vec<String>),
     #[error(

@@ -7,7 +7,10 @@ survey_gateway() {
     survey
     if [ -e $etc/package ] || [ -e $etc/changed ]; then echo deployed; fi
     if [ -e /etc/kontiki/package ]; then echo member; fi
-    if systemctl --quiet is-active kontiki-gateway; then echo active; fi
+    if systemctl --quiet is-active kontiki-gateway; then
+        echo active
+        print_disabled kontiki-gateway.service
+    fi
 }
 
 start_gateway() {

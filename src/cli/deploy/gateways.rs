@@ -148,6 +148,9 @@ pub(super) fn statuses<'a>(deployment: &'a Deployment) -> Vec<Status<'a>> {
     let status = |host: &'a Host| {
         let name = &host.name;
         let outcome = Client::survey(deployment, host).and_then(|client| {
+            if let Some(unit) = client.report.value("disabled") {
+                return Err(Error::Disabled(name.clone(), unit.into()));
+            }
             match client.cluster().zip(cluster) {
                 Some((set, serving)) if set != serving => {
                     Err(Error::GatewayCluster(name.clone(), set, serving))

@@ -57,7 +57,12 @@ survey() {
     fi
     if [ -L $state/data/log ]; then printf 'log %s\n' "$(readlink $state/data/log)"; fi
     if [ -e $etc/first-start.env ]; then sed -n 's/^ETCD_INITIAL_CLUSTER=/first-members /p' $etc/first-start.env; fi
-    if systemctl --quiet is-active kontiki; then echo running; fi
+    if systemctl --quiet is-active kontiki; then
+        echo running
+        print_disabled kontiki.service
+        [ ! -e $units/kontiki-follower.service ] || print_disabled kontiki-follower.service
+        [ ! -e $timer ] || print_disabled kontiki-backup.timer is-active
+    fi
     if [ -e $units/kontiki-follower.service ]; then echo "follower $(follower_text)"; fi
     echo "now $(date +%s)"
     if [ -e $timer ]; then
@@ -79,6 +84,13 @@ survey() {
         esac
         echo
     done
+}
+
+# print_disabled UNIT [is-active]: with the second argument, a stopped unit counts too.
+print_disabled() {
+    for query in is-enabled ${2:-}; do
+        systemctl --quiet "$query" "$1" || echo "disabled $1"
+    done | uniq
 }
 
 print_identity() {

@@ -92,6 +92,8 @@ fn faults_of(inventory: &Inventory, states: &[State]) -> Vec<Error> {
         {
             faults.push(Error::NoSchedule(name()));
         }
+        let disabled = state.report.values("disabled");
+        faults.extend(disabled.map(|unit| Error::Disabled(name(), unit.into())));
         if let Some(fault) = snapshot_fault(&state.report) {
             faults.push(Error::Snapshot(name(), fault));
         }

@@ -25,6 +25,9 @@ func TestStatusOfBackups(t *testing.T) {
 	s.more = "backup: {schedule: '2020,2099-01-01 UTC', keep: 1}"
 	fails("m0 lacks the inventory's backup schedule")
 	s.apply()
+	h.run("systemctl disable kontiki; systemctl stop kontiki-backup.timer")
+	fails("kontiki.service on m0 is disabled", "kontiki-backup.timer on m0 is disabled or stopped")
+	s.apply()
 	member.Must(s.try("--status"))
 
 	h.run("mkdir" + backups + "; mount -t tmpfs -o size=4k tmpfs" + backups + "; ! systemctl start kontiki-backup")
