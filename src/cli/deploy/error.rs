@@ -93,6 +93,10 @@ pub(crate) enum Error {
         "{0} is a member but has no data or no log; mount its disks, or add it again with --rejoin {1}"
     )]
     DataLost(String, String),
+    #[error(
+        "{0} runs, but /var/lib/kontiki/data/log does not lead to its log, so it cannot start again; put the log back, or stop the member and use --rejoin {0}"
+    )]
+    LogGone(String),
     #[error("{0} has data but is not a member; --rejoin {1} moves that data aside")]
     DataStale(String, String),
     #[error(

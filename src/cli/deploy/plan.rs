@@ -275,6 +275,9 @@ impl<'a> Plan<'a> {
         // With the leader last, leadership moves only once.
         changes.sort_by_key(|&(change, _, facts)| (change, facts.is_running, facts.leads));
         for &(change, host, facts) in &changes {
+            if change == Change::Restart && facts.lacks_log {
+                return Err(Error::LogGone(host.name.clone()));
+            }
             if change == Change::Restart && !facts.is_current {
                 self.push(host, &[Check]);
             }

@@ -86,6 +86,9 @@ fn faults_of(inventory: &Inventory, states: &[State]) -> Vec<Error> {
         if !matches!(state.health, Health::Healthy | Health::Copy) {
             faults.push(Error::Unhealthy(name()));
         }
+        if state.facts.is_running && state.facts.lacks_log {
+            faults.push(Error::LogGone(name()));
+        }
         if inventory.backup.is_some()
             && state.facts.is_installed
             && state.report.value("snapshots").is_none()

@@ -191,6 +191,11 @@ fn losses_need_a_flag() {
 #[test]
 fn missing_log_needs_a_flag() {
     check(&[WELL, "no-log"], "", "DataStale(b, b)");
+    check(
+        &[WELL, "voter serves current no-log"],
+        "--restart",
+        "LogGone(b)",
+    );
     check(&[WELL, "learner no-log"], "", "DataLost(b, b)");
     check(
         &[WELL, "no-log"],
