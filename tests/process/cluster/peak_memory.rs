@@ -8,7 +8,7 @@ use kontiki_harness::client::{CallStream, Client, block_on};
 use kontiki_harness::messages::watch_request::RequestUnion;
 use kontiki_harness::messages::*;
 
-use super::group::{Group, get, put, wait_for_text};
+use super::group::{Group, eventually, get, put, wait_for_text};
 use super::readers::memory;
 
 const MIB: usize = 1 << 20;
@@ -367,10 +367,11 @@ fn survivors_pinned_sparse_slabs() {
         deleted.await.expect("a deletion");
         let compaction = CompactionRequest {
             revision: put(&client, "other", "v").await.expect("a put"),
-            physical: true,
+            physical: false,
         };
         let compacted = client.call::<CompactionResponse>(COMPACT, &compaction);
         compacted.await.expect("a compaction");
+        eventually(|| group.log(0).contains("finished scheduled compaction"));
         large.fill(&client).await;
         let refilled = peak_mib(&group, 0);
         group.kill(0);
