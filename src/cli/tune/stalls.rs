@@ -24,10 +24,14 @@ pub(super) fn limiting(
     stalls.retain(|stall| {
         // An entry waits for two syncs at most. A longer wait is not among the measured delays.
         let is_measured = stall.cause != Cause::Disk || stall.longest_ms <= 3.0 * delay_ms;
+        // Without writes, a leader records a member that is down only after an election timeout.
+        let may_be_needed = !recordings.missing.is_empty() && stall.longest_ms <= 2.0 * delay_ms;
         CAUSES.contains(&stall.cause)
             && is_measured
             && stall.longest_ms >= delay_ms / 2.0
-            && (leaders.contains(&stall.member) || has_delayed_majority(&recordings, stall))
+            && (leaders.contains(&stall.member)
+                || may_be_needed
+                || has_delayed_majority(&recordings, stall))
     });
     // A member without a recording may have had the stall.
     (!stalls.is_empty() || recordings.missing.is_empty()).then_some(stalls)
