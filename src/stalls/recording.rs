@@ -60,7 +60,7 @@ pub struct Leadership {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Second {
     pub end_us: i64,
-    /// The same time since the Unix epoch.
+    /// End of the second, since the Unix epoch.
     pub time_ms: u64,
     /// Reads and writes that have ended.
     pub calls: u64,

@@ -1,4 +1,4 @@
-//! What a member keeps of its last minutes. Each second has the same room, so a bad minute displaces no other.
+//! Storage of a member's last ten minutes. Each second has the same room, so a bad minute displaces no other.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};

@@ -20,7 +20,7 @@ pub struct Summary {
     pub calls: u64,
     /// One percent of them, or fewer if the others took less than 2 ms.
     pub slow_calls: u64,
-    /// Those calls, from the largest share down.
+    /// Causes of the slow calls, from the largest share down.
     pub slowest: Vec<Share>,
     /// Sentences about the largest share, with the remedy.
     pub advice: Option<String>,

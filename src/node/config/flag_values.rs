@@ -17,7 +17,7 @@ const PUBLIC_TEXTS: [&str; 7] = [
     "metrics",
     "wal-write",
 ];
-/// Texts whose presence affects performance.
+/// Flags with a private text. The metrics show only whether they are set.
 const PRIVATE_TEXTS: [&str; 5] = [
     "audit-log",
     "cert-file",

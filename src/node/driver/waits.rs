@@ -1,6 +1,6 @@
 //! Measures the waits of a shard for its disk, its peers, its jobs and a leader, and reports the long ones.
 //!
-//! Only reads the shard. The cost is per turn, whatever the number of requests.
+//! Only reads the shard. The cost is per turn and event, and a batch of requests is one event.
 
 use std::time::Duration;
 

@@ -50,7 +50,7 @@ pub struct Spike {
     pub coincidences: Vec<String>,
 }
 
-/// What a request has mainly waited for.
+/// Main cause of a request's delay.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reason {
     pub cause: Cause,
