@@ -14,23 +14,34 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use kontiki_engine::base::Instant;
 use kontiki_engine::base::limits::PAGE_SIZE_BYTES;
 use rustix::param::page_size;
 
 use super::directory::is_out_of_space;
 use super::segments::{SPACE_RETRY, drop_cached_pages};
-use crate::io::clock::pause;
+use crate::io::clock::{Clock, pause};
 use crate::io::fatal::fatal;
 use crate::io::mmap::{MappedSegment, dirtied_bytes};
+use crate::io::preflight::kernel_version;
 
 /// Types of file systems that give each write new blocks, from statfs(2): btrfs, ZFS, bcachefs, F2FS, NILFS.
 const COPY_ON_WRITE: [u32; 5] = [0x9123_683e, 0x2fc1_2fc1, 0xca45_1a4e, 0xf2f5_2010, 0x3434];
 
 /// Bytes that a commit may make dirty beside its own: some file systems count their metadata.
 const EXCESS_BYTES_MAX: u64 = 2 * PAGE_SIZE_BYTES;
+/// Distance of the offsets at which a commit measures the bytes that it makes dirty. Each folio of this size or more
+/// begins at such an offset.
+const MEASURE_STRIDE_BYTES: u64 = 16 * PAGE_SIZE_BYTES;
 /// Times that a segment's cache is dropped. That does not help on a file system whose blocks are larger than a page.
 const CACHE_DROPS_MAX: u32 = 64;
+
+/// First kernel whose fault on a cached page locks only its own mapping.
+const MAPPING_LOCKS_KERNEL: (u32, u32) = (6, 7);
+/// Pause between commits from which the cache may have lost the pages that were read ahead.
+const CACHED_TIME_MAX: Duration = Duration::from_millis(50);
 
 /// Method of writing commits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,8 +81,9 @@ pub(super) struct LogFile {
     file: File,
     /// None in the mode `written`, and once the kernel has refused the mapping or a page of it.
     map: Option<MappedSegment>,
-    /// Value of [`dirtied_bytes`] after the last commit.
-    dirtied_bytes: u64,
+    has_mapping_locks: bool,
+    /// Time until which the next page is taken to be in the cache.
+    cached_until: Instant,
     cache_drop_count: u32,
 }
 
@@ -84,11 +96,13 @@ impl LogFile {
             .unwrap_or_else(|error| stop(&path, "open", &error));
         let map = (mode == WriteMode::Mapped).then(|| MappedSegment::map(&file));
         let map = map.and_then(|map| map.inspect_err(|error| note_unmapped(&path, error)).ok());
+        let kernel = kernel_version(&rustix::system::uname().release().to_string_lossy());
         LogFile {
             path,
             file,
             map,
-            dirtied_bytes: dirtied_bytes(),
+            has_mapping_locks: kernel >= Some(MAPPING_LOCKS_KERNEL),
+            cached_until: Instant::default(),
             cache_drop_count: 0,
         }
     }
@@ -96,12 +110,15 @@ impl LogFile {
     /// Returns once the bytes are durable at `offset`.
     pub(super) fn commit(&mut self, offset: u64, bytes: &[u8]) {
         if let Some(map) = self.map.take() {
-            // An empty write waits for a frozen file system. Before Linux 6.7, a store would wait with a lock that the
-            // cores need too.
-            let _thawed = self.file.write_at(&[], offset);
+            self.wait_for_thaw(offset);
+            let size = bytes.len() as u64;
+            let is_measured = offset.next_multiple_of(MEASURE_STRIDE_BYTES) < offset + size;
+            let dirtied_max = is_measured.then(|| {
+                dirtied_bytes() + size.next_multiple_of(page_size() as u64) + EXCESS_BYTES_MAX
+            });
             match map.copy_in(offset, bytes) {
                 Ok(map) => match self.file.sync_data() {
-                    Ok(()) => return self.prepare_next(map, offset, bytes.len() as u64),
+                    Ok(()) => return self.prepare_next(map, offset + size, dirtied_max),
                     Err(error) if is_out_of_space(&error) => note_unmapped(&self.path, &error),
                     Err(error) => stop(&self.path, "sync", &error),
                 },
@@ -112,21 +129,29 @@ impl LogFile {
         self.write(offset, bytes);
     }
 
-    /// Prepares the mapping for the commit after that of `size` bytes at `offset`.
+    /// Waits for a frozen file system with an empty write, if a store might wait with a lock that the cores need too.
+    fn wait_for_thaw(&mut self, offset: u64) {
+        let now = Clock::new().now();
+        let is_cached = now < std::mem::replace(&mut self.cached_until, now + CACHED_TIME_MAX);
+        if !(self.has_mapping_locks && is_cached) {
+            let _thawed = self.file.write_at(&[], offset);
+        }
+    }
+
+    /// Prepares the mapping for the commit at `end`. `dirtied_max` bounds [`dirtied_bytes`] after a measured commit.
     ///
     /// The read-ahead of another program, such as a file backup, fills the cache with folios of up to 2 MiB. Each commit
-    /// would write a whole folio. So the first such commit drops the cache, and the log reads single pages again.
-    fn prepare_next(&mut self, mut map: MappedSegment, offset: u64, size: u64) {
-        let before = std::mem::replace(&mut self.dirtied_bytes, dirtied_bytes());
-        if self.dirtied_bytes
-            > before + size.next_multiple_of(page_size() as u64) + EXCESS_BYTES_MAX
+    /// would write a whole folio. So a commit beyond its bound drops the cache, and the log reads single pages again.
+    fn prepare_next(&mut self, mut map: MappedSegment, end: u64, dirtied_max: Option<u64>) {
+        if dirtied_max.is_some_and(|max| dirtied_bytes() > max)
             && self.cache_drop_count < CACHE_DROPS_MAX
         {
             self.cache_drop_count += 1;
             map.release();
             drop_cached_pages(&self.file);
+            self.cached_until = Instant::default();
         }
-        self.map.insert(map).advance(offset + size);
+        self.map.insert(map).advance(end);
     }
 
     /// Writes the bytes. Waits as long as the disk has no room: file systems that share blocks between copies of a file
@@ -172,7 +197,8 @@ fn stop(path: &Path, action: &str, error: &io::Error) -> ! {
 mod tests {
     use super::*;
 
-    /// Goal: after another program has read the segment into the cache, one commit at most writes more than its page.
+    /// Goal: after another program has read the segment into the cache, the first measured commit that writes more
+    /// than its page is the last to do so.
     #[test]
     fn small_commits_after_a_file_backup() {
         let file = tempfile::NamedTempFile::new().expect("a file");
@@ -182,21 +208,13 @@ mod tests {
         for first_page in [1_000, 3_000] {
             drop_cached_pages(file.as_file());
             io::copy(&mut file.reopen().expect("opened"), &mut io::sink()).expect("read");
-            let count_large = |log: &mut LogFile, pages: std::ops::Range<u64>| {
-                let is_large = |page: &u64| {
-                    let before = dirtied_bytes();
-                    log.commit(page * PAGE_SIZE_BYTES, &[1; PAGE_SIZE_BYTES as usize]);
-                    dirtied_bytes() - before > page_size() as u64 + EXCESS_BYTES_MAX
-                };
-                pages.filter(is_large).count()
-            };
-            // The control: without drops of the cache, each commit writes its whole folio.
-            log.cache_drop_count = CACHE_DROPS_MAX;
-            let has_large_folios = count_large(&mut log, first_page..first_page + 2) == 2;
-            log.cache_drop_count = 0;
-            let large_count = count_large(&mut log, first_page + 2..first_page + 32);
-            assert!(large_count <= 1, "{large_count} large commits");
-            if has_large_folios {
+            let mut large = (first_page..first_page + 64).filter(|page| {
+                let before = dirtied_bytes();
+                log.commit(page * PAGE_SIZE_BYTES, &[1; PAGE_SIZE_BYTES as usize]);
+                dirtied_bytes() - before > page_size() as u64 + EXCESS_BYTES_MAX
+            });
+            if large.any(|page| page % 16 == 0) {
+                assert_eq!(large.next(), None);
                 assert_ne!(log.cache_drop_count, 0);
             } else {
                 // Unlike `eprintln!`, this shows in a run that passes.

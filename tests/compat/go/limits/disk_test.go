@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -177,10 +178,21 @@ func inEachMode(t *testing.T, test func(t *testing.T, kind string, start func(di
 func outlastFreeze(t *testing.T, m *member.Member, path string) {
 	l := connect(t, m)
 	l.check(nil, l.batch(0, 1))
+	// The freeze meets a busy log, whose commits do not check for it first.
+	var writes sync.WaitGroup
+	var isFrozen atomic.Bool
+	writes.Go(func() {
+		for pace := time.Tick(5 * time.Millisecond); ; <-pace {
+			isLast := isFrozen.Load()
+			if _, err := l.Put(l.soon(), "busy", ""); err != nil || isLast {
+				return
+			}
+		}
+	})
 	run(t, "fsfreeze", "--freeze", path)
+	isFrozen.Store(true)
 	thaw := sync.OnceFunc(func() { run(t, "fsfreeze", "--unfreeze", path) })
 	defer thaw()
-	var writes sync.WaitGroup
 	var longest time.Duration
 	pace := time.NewTicker(100 * time.Millisecond)
 	for range 350 {
