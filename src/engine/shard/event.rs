@@ -120,7 +120,8 @@ pub struct Effects {
     /// For other members, in this order for each of them. They may be lost, and may leave at once: what
     /// they promise is durable.
     pub messages: Vec<(MemberId, PeerMessage)>,
-    /// Decides from now on which connections are accepted; others are closed. Goes before the messages.
+    /// Decides from now on which connections are accepted; others are closed. Goes before the messages. Each change of the
+    /// members brings one.
     pub admission: Option<Admission>,
     /// Parts of the log to be read, for a follower that lags.
     pub log_reads: Vec<LogRead>,
@@ -130,6 +131,30 @@ pub struct Effects {
     pub notices: Vec<Notice>,
     /// This member must not go on: say why, and end.
     pub end: Option<EndReason>,
+}
+
+impl Effects {
+    /// Returns whether there are any beside those of an ordinary request: log, responses and messages.
+    #[inline]
+    #[must_use]
+    pub fn has_rare(&self) -> bool {
+        let Effects {
+            log: _,
+            answers: _,
+            messages: _,
+            checkpoint,
+            questions,
+            admission,
+            log_reads,
+            known_members,
+            notices,
+            end,
+        } = self;
+        (checkpoint.len() | questions.len() | log_reads.len() | notices.len()) != 0
+            || admission.is_some()
+            || known_members.is_some()
+            || end.is_some()
+    }
 }
 
 /// Request to another shard of this member.

@@ -109,8 +109,11 @@ impl<B: AsRef<[u8]> + Send + 'static> LogWriter<B> {
         self.is_busy() && !self.done.borrow().is_empty()
     }
 
-    /// Returns the next completed job.
+    /// Returns the next completed job. Wakes the task only for jobs that were submitted before the call.
     pub fn poll_done(&self, cx: &mut Context<'_>) -> Poll<LogDone<B>> {
+        if !self.is_busy() {
+            return Poll::Pending;
+        }
         self.done.borrow_mut().poll_receive(cx).map(|done| {
             self.pending_count.update(|count| count - 1);
             done.expect("the thread works until this is dropped")

@@ -5,8 +5,9 @@
 
 use std::time::Duration;
 
+use kontiki_engine::base::limits::TICK_MILLIS;
 use kontiki_engine::base::timeouts::TimeoutSource;
-use kontiki_engine::base::{FeatureLevel, Instant, MemberId, Term};
+use kontiki_engine::base::{FeatureLevel, Index, Instant, MemberId, Term};
 use kontiki_engine::raft::{ReadMode, majority_size};
 use kontiki_engine::shard::Shard;
 
@@ -31,12 +32,31 @@ pub(super) struct Announcer {
     /// Time of the last line about a voter that has not started.
     missing_voter: Option<Instant>,
     has_announced_peer: bool,
+    /// Last change of the cluster's state that was seen, committed and at the head.
+    changes: (Index, u64),
+    /// Time of the next check of all conditions.
+    due: Instant,
     pub(super) elections: Observer,
 }
 
 impl Announcer {
-    /// Logs what has changed since the last turn.
+    /// Logs what has changed since the last turn. In a steady group, all conditions are checked once in a tick's time.
     pub(super) fn observe(&mut self, shard: &Shard, now: Instant) {
+        let raft = shard.raft();
+        let changes = (shard.cluster().changed_at(), shard.membership_changes());
+        let is_steady = std::mem::replace(&mut self.changes, changes) == changes
+            && (raft.leader(), raft.term()) == (self.leader, self.term)
+            && self.waiting.is_none()
+            && self.rebuilding.is_none()
+            && (self.has_announced_peer || raft.membership().voters.len() == 1);
+        if !is_steady || now >= self.due {
+            self.due = now + Duration::from_millis(TICK_MILLIS);
+            self.observe_all(shard, now);
+        }
+    }
+
+    #[cold]
+    fn observe_all(&mut self, shard: &Shard, now: Instant) {
         self.observe_confirmation(shard, now);
         self.observe_rebuild(shard, now);
         self.observe_leader(shard, now);

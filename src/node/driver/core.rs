@@ -4,6 +4,8 @@
 //! the connections of this core or by mail to other cores. Must never wait inside a turn. A shard with work left
 //! gets its next turn after a timer, so that I/O proceeds in between.
 
+mod effects;
+
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -16,9 +18,7 @@ use std::time::Duration;
 use kontiki_engine::base::limits::SEAL_IDLE;
 use kontiki_engine::base::{CoreId, Instant, ShardId};
 use kontiki_engine::keyspace::steps::Steps;
-use kontiki_engine::shard::event::{
-    Answer, ClientRequest, Effects, EndReason, Event, LogEffect, Notice, Refusal,
-};
+use kontiki_engine::shard::event::{Answer, ClientRequest, Effects, EndReason, Event};
 use kontiki_engine::shard::feed::Feed;
 use kontiki_engine::shard::{BulkLimits, Shard};
 use kontiki_engine::wal::{self, SegmentSequence};
@@ -36,17 +36,18 @@ use super::tick::Tick;
 use super::timing::Timing;
 use super::waits::Waits;
 use crate::datadir::checkpoint::{CheckpointResponse, CheckpointThread};
-use crate::datadir::log::{LogDone, LogJob, LogWriter};
+use crate::datadir::log::{LogDone, LogWriter};
 use crate::datadir::removed;
 use crate::datadir::segments::{DiskResponse, DiskThread, PreparedSegment};
 use crate::io::clock::Clock;
 use crate::io::executor::{Queue, Sleep, poll_timer, run_first, sleep, yield_if_needed};
 use crate::io::fatal::fatal;
 use crate::io::heap;
-use crate::io::mailbox::{Receiver, SendError, Sender};
+use crate::io::mailbox::{Receiver, Sender};
 use crate::io::random::random_u64;
 use crate::io::signals::Signal;
 use crate::io::stats::CoreStats;
+use crate::io::wake_flag::WakeFlag;
 use crate::limits::FEED_STEPS;
 
 /// Pause of background work during a commit. The log's thread shares the core's CPU, and may have no better priority.
@@ -150,6 +151,8 @@ pub struct Turns {
     /// Way to the other shards of this member.
     session: Session,
     gathered: Gathered,
+    /// Wakes by other cores and by background threads, except for the log's.
+    mail: WakeFlag,
     effects: Effects,
     /// File of the spare segment.
     spare: Option<PreparedSegment>,
@@ -193,6 +196,7 @@ impl Turns {
         let group = Group::new(peers, core.clock, core.log_directory.clone());
         Turns {
             gathered: Gathered::default(),
+            mail: WakeFlag::default(),
             effects: Effects::default(),
             spare: None,
             session: core.router.open(),
@@ -268,6 +272,7 @@ impl Turns {
 
     /// Stops a member that its group has removed, as a signal would: pending calls get their responses, and new calls
     /// go to other members.
+    #[cold]
     fn leave_group(&mut self) {
         if !self.serving {
             removed::end(&self.core.log_directory);
@@ -292,9 +297,20 @@ impl Turns {
         let gathered = &mut self.gathered;
         let mut ready = core.doorbell.poll_rung(cx).is_ready();
         core.local.take_into(&mut gathered.requests);
-        while let Poll::Ready(Some(mut batch)) = core.remote.poll_receive(cx) {
-            gathered.requests.append(&mut batch);
-            core.stats.count_mail();
+        if let Some(cx) = &mut self.mail.take(cx) {
+            while let Poll::Ready(Some(mut batch)) = core.remote.poll_receive(cx) {
+                gathered.requests.append(&mut batch);
+                core.stats.count_mail();
+            }
+            while let Poll::Ready(Some(answer)) = core.disk_responses.poll_receive(cx) {
+                gathered.prepared.push_back(answer);
+                ready = true;
+            }
+            while let Poll::Ready(Some(answer)) = core.checkpoint_responses.poll_receive(cx) {
+                gathered.checkpoint.push_back(answer);
+                ready = true;
+            }
+            self.group.poll_threads(cx);
         }
         ready |= !gathered.requests.is_empty();
         ready |= self
@@ -303,14 +319,6 @@ impl Turns {
             .is_ready();
         while let Poll::Ready(done) = core.writer.poll_done(cx) {
             gathered.done.push_back(done);
-            ready = true;
-        }
-        while let Poll::Ready(Some(answer)) = core.disk_responses.poll_receive(cx) {
-            gathered.prepared.push_back(answer);
-            ready = true;
-        }
-        while let Poll::Ready(Some(answer)) = core.checkpoint_responses.poll_receive(cx) {
-            gathered.checkpoint.push_back(answer);
             ready = true;
         }
         ready |= self.tick.poll_overdue(cx);
@@ -353,8 +361,13 @@ impl Turns {
         // Also before it, for the same reason.
         self.release_writes(now);
         self.hand_in_log(now, steps);
-        self.hand_in_checkpoints(now, steps);
-        self.hand_in_periodic(tick, now, steps);
+        if !self.gathered.checkpoint.is_empty() {
+            self.hand_in_checkpoints(now, steps);
+        }
+        if std::mem::take(&mut self.gathered.deadline) || tick {
+            self.hand_in_periodic(tick, now, steps);
+        }
+        self.hand_in_damage(now, steps);
         self.hand_in_shutdown(now, steps);
         let is_idle = tick && now.since(self.last_write) >= SEAL_IDLE;
         if (is_idle || self.stopped_at.is_some()) && self.core.shard.needs_seal() {
@@ -375,11 +388,15 @@ impl Turns {
         self.core.leaders.observe(shard.id(), term, loss, now);
         // First, so that a request for progress that follows a response finds the revision of that response.
         self.offer_changes();
-        self.mail_answers();
+        if !self.outgoing.is_empty() {
+            self.mail_answers();
+        }
         self.group
             .release_held(&mut self.core.shard, &mut self.effects, now);
         self.send_awaited();
-        self.mail_changes();
+        if !self.offers.is_empty() {
+            self.mail_changes();
+        }
         // If the sync is complete already, its turn follows at once. That turn always flushes and does the bookkeeping.
         if has_synced || !self.core.writer.has_done() {
             self.group.peers.flush();
@@ -395,11 +412,11 @@ impl Turns {
 
     /// Hands in the requests of clients, the responses of other shards and the events of peers.
     fn hand_in_messages(&mut self, now: Instant, steps: &mut Steps) {
-        let mut requests = std::mem::take(&mut self.gathered.requests);
-        if !requests.is_empty() {
+        if !self.gathered.requests.is_empty() {
+            let mut requests = std::mem::take(&mut self.gathered.requests);
             self.hand_in(Event::Requests(&mut requests), now, steps);
+            self.gathered.requests = requests;
         }
-        self.gathered.requests = requests;
         for answer in std::mem::take(&mut self.gathered.answers) {
             self.hand_in(Event::Answered(answer), now, steps);
         }
@@ -443,6 +460,7 @@ impl Turns {
     }
 
     /// Hands in the responses of the checkpoint thread.
+    #[cold]
     fn hand_in_checkpoints(&mut self, now: Instant, steps: &mut Steps) {
         while let Some(answer) = self.gathered.checkpoint.pop_front() {
             let event = match answer {
@@ -465,19 +483,18 @@ impl Turns {
         }
     }
 
-    /// Hands in a tick or a deadline, and the findings of the scrub.
+    /// Hands in a tick or a deadline.
+    #[cold]
     fn hand_in_periodic(&mut self, tick: bool, now: Instant, steps: &mut Steps) {
-        if std::mem::take(&mut self.gathered.deadline) || tick {
-            if tick {
-                self.measure_memory(now);
-                self.core.shard.set_log_room(self.core.disk.room_bytes());
-                let retransmission_ms = crate::io::retransmission::shortest_ms();
-                self.core.shard.set_retransmission_ms(retransmission_ms);
-            }
-            let memory_used_bytes = self.heap.usage.used_bytes;
-            self.core.shard.set_wall_time(crate::io::clock::wall());
-            self.hand_in(Event::Tick { memory_used_bytes }, now, steps);
+        if tick {
+            self.measure_memory(now);
+            self.core.shard.set_log_room(self.core.disk.room_bytes());
+            let retransmission_ms = crate::io::retransmission::shortest_ms();
+            self.core.shard.set_retransmission_ms(retransmission_ms);
         }
+        let memory_used_bytes = self.heap.usage.used_bytes;
+        self.core.shard.set_wall_time(crate::io::clock::wall());
+        self.hand_in(Event::Tick { memory_used_bytes }, now, steps);
         if tick {
             while let Some(peer) = self.group.peers.take_stalled() {
                 self.hand_in(Event::PeerStalled(peer), now, steps);
@@ -485,6 +502,10 @@ impl Turns {
             self.reserve_checkpoint(now, steps);
             self.core.recorder.observe(&self.core.shard);
         }
+    }
+
+    /// Hands in the findings of the scrub.
+    fn hand_in_damage(&mut self, now: Instant, steps: &mut Steps) {
         if self.core.scrubbed.take_damage() {
             self.hand_in(Event::LogDamaged, now, steps);
         }
@@ -608,8 +629,7 @@ impl Turns {
         let from = self.waits.before_event(&event, &self.core.shard, now);
         self.core.shard.handle(event, now, steps, &mut self.effects);
         self.waits.after_event(from, &self.core.shard, now);
-        self.timing.note_effects(&self.effects, now);
-        self.perform();
+        self.perform(now);
     }
 
     /// Keeps room on the disk for the next checkpoint, and tells the shard when there is none.
@@ -627,6 +647,7 @@ impl Turns {
         }
     }
 
+    #[cold]
     fn segment_prepared(&mut self, answer: DiskResponse, now: Instant, steps: &mut Steps) {
         match answer {
             DiskResponse::Ready(segment) => {
@@ -647,144 +668,5 @@ impl Turns {
                 fatal(format_args!("cannot create the next log segment: {error}"));
             }
         }
-    }
-
-    fn perform(&mut self) {
-        for effect in std::mem::take(&mut self.effects.log) {
-            match effect {
-                LogEffect::Commit(commit) => self.submit(LogBytes::Commit(commit).into_job()),
-                LogEffect::OpenSegment(opening) => {
-                    let spare = self
-                        .spare
-                        .take()
-                        .expect("the shard opens prepared segments only");
-                    self.submit(LogJob::Open(spare));
-                    self.submit(LogBytes::Opening(opening).into_job());
-                }
-                LogEffect::PrepareSegment(sequence) => {
-                    // First, so that the disk thread can reuse one of them.
-                    self.give_up_segments();
-                    let path = self.core.log_directory.join(sequence.file_name());
-                    if let Err(error) = self.core.disk.prepare(sequence.0, path) {
-                        fatal(error);
-                    }
-                }
-                LogEffect::Recycle(sequence) => {
-                    let path = self.core.log_directory.join(sequence.file_name());
-                    self.needless.push_back(path);
-                }
-            }
-        }
-        for effect in std::mem::take(&mut self.effects.checkpoint) {
-            if let Err(error) = self.core.checkpoints.perform(effect) {
-                fatal(error);
-            }
-        }
-        for notice in self.effects.notices.drain(..) {
-            match notice {
-                Notice::TransferBegins { .. }
-                | Notice::Reloading { .. }
-                | Notice::Installed { .. }
-                | Notice::DiskHasRoom
-                | Notice::PreferredLeader(_)
-                | Notice::Compacting { .. }
-                | Notice::SteppedDown(_) => {
-                    tracing::info!("{notice}");
-                }
-                Notice::TransferAbandoned { .. }
-                | Notice::Unreadable { .. }
-                | Notice::LogUnreadable { .. }
-                | Notice::SyncStalled { .. }
-                | Notice::PeerRejected { .. }
-                | Notice::FollowerLostEntries { .. }
-                | Notice::DiskFull
-                | Notice::MemoryFull { .. }
-                | Notice::FollowersFull { .. }
-                | Notice::AboveBudget { .. }
-                | Notice::NearLimit { .. }
-                | Notice::LargerLeader(_)
-                | Notice::CursorsEnded
-                | Notice::BlockRefused { .. }
-                | Notice::Refused { .. } => tracing::warn!("{notice}"),
-                Notice::Diverged(_) => tracing::error!("{notice}"),
-            }
-        }
-        self.group.perform(&mut self.effects, &self.core.shard);
-        for question in self.effects.questions.drain(..) {
-            let ticket = self.session.ticket(question.number);
-            if self
-                .session
-                .submit(question.to, question.with_ticket(ticket))
-                .is_err()
-            {
-                self.gathered
-                    .answers
-                    .push(Answer::refused(ticket, Refusal::TooManyRequests));
-            }
-        }
-        if self.effects.answers.is_empty() {
-            return;
-        }
-        let own = self.core.core.0;
-        if self
-            .effects
-            .answers
-            .iter()
-            .all(|answer| answer.ticket.core == own)
-        {
-            self.local_answer_count += self.effects.answers.len();
-            self.core.router.deliver(self.effects.answers.drain(..));
-            return;
-        }
-        let mut answers = std::mem::take(&mut self.effects.answers);
-        for answer in answers.extract_if(.., |answer| answer.ticket.core != own) {
-            let core = answer.ticket.core as usize;
-            if self.outgoing.len() <= core {
-                self.outgoing.resize_with(core + 1, Vec::new);
-            }
-            self.outgoing[core].push(answer);
-        }
-        self.local_answer_count += answers.len();
-        self.core.router.deliver(answers.drain(..));
-        self.effects.answers = answers;
-    }
-
-    /// Passes segments to recycle to the disk thread, oldest first. Segments beyond its queue wait for the next turn.
-    fn give_up_segments(&mut self) {
-        if self.needless.is_empty() {
-            return;
-        }
-        // First, so that the scrub knows before a file changes.
-        self.core
-            .scrubbed
-            .sealed
-            .replace(self.core.shard.log().sealed_segments());
-        while let Some(path) = self.needless.front() {
-            if self.core.disk.recycle(path.clone()).is_err() {
-                return;
-            }
-            self.needless.pop_front();
-        }
-    }
-
-    fn submit(&self, job: LogJob<LogBytes>) {
-        let submitted = self.core.writer.submit(job);
-        assert!(submitted.is_ok(), "one commit is in flight at a time");
-    }
-
-    /// Sends each core its responses as one batch. A core with a full mailbox gets them together with those of the next
-    /// turn.
-    fn mail_answers(&mut self) {
-        for (answers, core) in self.outgoing.iter_mut().zip(&self.core.cores) {
-            let Some(core) = core else { continue };
-            if answers.is_empty() {
-                continue;
-            }
-            let sent = core.send(Mail::Answers(std::mem::take(answers)));
-            if let Err(SendError::Full(Mail::Answers(back))) = sent {
-                *answers = back;
-            }
-        }
-        while self.outgoing.pop_if(|answers| answers.is_empty()).is_some() {}
     }
 }

@@ -85,8 +85,6 @@ pub(super) struct Group {
     stored_sender: Sender<KnownMembers>,
     stored: Receiver<KnownMembers>,
     stored_events: VecDeque<KnownMembers>,
-    /// Number of membership changes that [`Self::follow_membership`] has seen.
-    membership_changes: Option<u64>,
     /// Peer URLs as last handed to `peers`.
     others: Vec<(MemberId, Vec<String>)>,
     /// Timer that fires at the shard's next deadline or earlier.
@@ -111,7 +109,6 @@ impl Group {
             stored_sender,
             stored,
             stored_events: VecDeque::new(),
-            membership_changes: None,
             others: Vec::new(),
             deadline: None,
             held_due: None,
@@ -120,18 +117,22 @@ impl Group {
         }
     }
 
-    /// Collects messages of peers and results of background threads. Returns whether there are any.
-    pub(super) fn poll_gather(&mut self, cx: &mut Context<'_>) -> bool {
-        while self.events.len() < PEER_EVENTS_PER_TURN_MAX
-            && let Poll::Ready(event) = self.peers.poll_event(cx)
-        {
-            self.events.push_back(event);
-        }
+    /// Collects the results of background threads.
+    pub(super) fn poll_threads(&mut self, cx: &mut Context<'_>) {
         while let Poll::Ready(Some(stored)) = self.stored.poll_receive(cx) {
             self.stored_events.push_back(stored);
         }
         while let Poll::Ready(read) = self.log_reads.poll_done(cx) {
             self.reads.push_back(read);
+        }
+    }
+
+    /// Collects messages of peers. Returns whether there is any event, or held messages are due.
+    pub(super) fn poll_gather(&mut self, cx: &mut Context<'_>) -> bool {
+        while self.events.len() < PEER_EVENTS_PER_TURN_MAX
+            && let Poll::Ready(event) = self.peers.poll_event(cx)
+        {
+            self.events.push_back(event);
         }
         poll_timer(&mut self.held_due, cx)
             || !(self.events.is_empty() && self.stored_events.is_empty() && self.reads.is_empty())
@@ -175,14 +176,13 @@ impl Group {
         Some(Event::LogRead { read, bytes })
     }
 
-    /// Performs the effects that concern other members.
+    /// Performs the effects that concern other members, except for messages. Called only if [`Effects::has_rare`].
     pub(super) fn perform(&mut self, effects: &mut Effects, shard: &Shard) {
-        // Both first, so that the receivers of the messages are known.
         if let Some(admission) = effects.admission.take() {
             self.peers.set_admission(admission);
+            // Each change of the members comes with an admission.
+            self.follow_membership(shard);
         }
-        self.follow_membership(shard);
-        self.send(effects);
         for read in effects.log_reads.drain(..) {
             self.log_reads.request(read);
         }
@@ -223,18 +223,14 @@ impl Group {
         }
     }
 
-    fn send(&mut self, effects: &mut Effects) {
+    /// Queues the messages. [`Self::perform`] comes first, so that their receivers are known.
+    pub(super) fn send(&mut self, effects: &mut Effects) {
         for (to, message) in effects.messages.drain(..) {
             self.peers.send(to, message);
         }
     }
 
     fn follow_membership(&mut self, shard: &Shard) {
-        let changes = shard.membership_changes();
-        if self.membership_changes == Some(changes) {
-            return;
-        }
-        self.membership_changes = Some(changes);
         let own = shard.raft().id();
         let members = shard.members_at_head().into_iter();
         let others: Vec<(MemberId, Vec<String>)> = members

@@ -87,6 +87,17 @@ impl Timing {
 
     /// Follows the work that has no event at its end.
     pub(super) fn end_turn(&mut self, shard: &Shard, now: Instant) {
+        if !(self.sending.0.is_empty() && self.receiving.0.is_empty())
+            || shard.checkpoint_receivers().next().is_some()
+            || shard.checkpoint_sender().is_some()
+        {
+            self.follow_transfers(shard, now);
+        }
+        self.follow_compaction(shard, now);
+    }
+
+    #[cold]
+    fn follow_transfers(&mut self, shard: &Shard, now: Instant) {
         let raft = shard.raft();
         let receivers: Vec<_> = shard.checkpoint_receivers().collect();
         let has_arrived = |(to, index)| {
@@ -101,7 +112,9 @@ impl Timing {
             &METERS.receiving,
             now,
         );
+    }
 
+    fn follow_compaction(&mut self, shard: &Shard, now: Instant) {
         let floor = shard.keyspace().compacted_revision();
         if self
             .floor

@@ -24,12 +24,21 @@ impl Doorbell {
         if self.rung.replace(false) {
             return Poll::Ready(());
         }
-        *self.waiter.borrow_mut() = Some(cx.waker().clone());
+        store_waker(&mut self.waiter.borrow_mut(), cx);
         Poll::Pending
     }
 
     /// Waits for a ring.
     pub async fn wait(&self) {
         std::future::poll_fn(|cx| self.poll_rung(cx)).await;
+    }
+}
+
+/// Stores the task's waker. Takes no locked instruction if `slot` has it already.
+#[inline]
+pub(crate) fn store_waker(slot: &mut Option<Waker>, cx: &Context<'_>) {
+    match slot {
+        Some(waker) => waker.clone_from(cx.waker()),
+        None => *slot = Some(cx.waker().clone()),
     }
 }

@@ -38,4 +38,5 @@ pub mod stalls;
 pub mod stats;
 pub mod systemd;
 pub mod topology;
+pub(crate) mod wake_flag;
 mod watchdog;

@@ -25,6 +25,7 @@ use self::epoll::Epoll;
 pub(super) use self::ring::Ring;
 use super::backend::Backend;
 use super::clock::Clock;
+use super::doorbell::store_waker;
 use super::fatal::fatal;
 
 thread_local! {
@@ -311,10 +312,7 @@ impl<D: AsFd> Watched<D> {
                 }
                 source.is_registered = true;
             }
-            match &mut source.wakers[direction as usize] {
-                Some(waker) => waker.clone_from(cx.waker()),
-                none => *none = Some(cx.waker().clone()),
-            }
+            store_waker(&mut source.wakers[direction as usize], cx);
             Poll::Pending
         })
     }

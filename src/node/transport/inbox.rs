@@ -10,6 +10,7 @@ use std::task::{Context, Poll, Waker};
 
 use super::TransportEvent;
 use super::hello::Path;
+use crate::io::doorbell::store_waker;
 
 /// Events for the shard.
 #[derive(Default)]
@@ -62,16 +63,13 @@ impl Inbox {
 
     /// Returns the next event, or wakes the shard when there is one.
     pub(super) fn poll(&self, cx: &mut Context<'_>) -> Poll<TransportEvent> {
-        let mut events = self.0.borrow_mut();
-        let next = events
-            .prompt
-            .pop_front()
-            .or_else(|| events.ordered.pop_front())
-            .or_else(|| events.bulk.pop_front());
-        let Some(Held { event, credit }) = next else {
-            events.shard = Some(cx.waker().clone());
+        let events = &mut *self.0.borrow_mut();
+        let mut queues = [&mut events.prompt, &mut events.ordered, &mut events.bulk].into_iter();
+        let Some(queue) = queues.find(|queue| !queue.is_empty()) else {
+            store_waker(&mut events.shard, cx);
             return Poll::Pending;
         };
+        let Held { event, credit } = queue.pop_front().expect("not empty");
         if let Some((credit, size_bytes)) = credit {
             credit.give_back(size_bytes);
         }

@@ -369,7 +369,11 @@ impl Table {
             let prefer_dialed = self.own < member;
             for (path, lane) in Path::ALL.into_iter().zip(&mut peer.lanes) {
                 match lane.best(prefer_dialed) {
-                    Some(link) if link.in_use.get() => link.flush(),
+                    Some(link) if link.in_use.get() => {
+                        if !lane.waiting.borrow().is_empty() {
+                            link.flush();
+                        }
+                    }
                     // A stall has begun or ended.
                     Some(_) => lane.choose(path, prefer_dialed),
                     None if lane.waiting.borrow().is_empty() => {}
