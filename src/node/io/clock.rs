@@ -12,18 +12,20 @@ use std::time::Duration;
 use kontiki_engine::base::Instant;
 use rustix::time::{ClockId, clock_gettime};
 
+const SECOND_NANOS: u64 = 1_000_000_000;
+
 /// The process's monotonic clock. Cheap to copy; every copy counts from the same origin.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
-    /// A reading of the kernel's clock.
-    origin: Duration,
+    /// A reading of the kernel's clock, in nanoseconds.
+    origin: u64,
 }
 
 impl Clock {
     /// Returns the clock of the process. The first call sets its origin.
     #[must_use]
     pub fn new() -> Clock {
-        static ORIGIN: OnceLock<Duration> = OnceLock::new();
+        static ORIGIN: OnceLock<u64> = OnceLock::new();
         Clock {
             origin: *ORIGIN.get_or_init(since_boot),
         }
@@ -34,7 +36,7 @@ impl Clock {
     pub fn now(&self) -> Instant {
         // Some hypervisors set the clock back a little. This clock then stands still for that long.
         let since_origin = since_boot().saturating_sub(self.origin);
-        Instant::default() + Duration::from_secs(1) + since_origin
+        Instant(SECOND_NANOS + since_origin)
     }
 }
 
@@ -54,15 +56,14 @@ pub fn pause(span: Duration) {
     }
 }
 
-/// Time since the machine started, sleep included.
+/// Returns the nanoseconds since the machine started, sleep included.
 #[expect(
     clippy::disallowed_methods,
     reason = "the one place that reads the clock"
 )]
-fn since_boot() -> Duration {
+fn since_boot() -> u64 {
     let time = clock_gettime(ClockId::Boottime);
-    time.try_into()
-        .expect("the kernel counts from its start, forwards")
+    time.tv_sec as u64 * SECOND_NANOS + time.tv_nsec as u64
 }
 
 /// Returns the CPU time of the calling thread. Costs a system call.
@@ -103,7 +104,7 @@ mod tests {
     /// Goal: a reading before the origin is the origin.
     #[test]
     fn set_back() {
-        let origin = since_boot() + Duration::from_secs(3_600);
+        let origin = since_boot() + 3_600 * SECOND_NANOS;
         let clock = Clock { origin };
         assert_eq!(clock.now(), Instant::default() + Duration::from_secs(1));
     }

@@ -2,6 +2,8 @@
 //!
 //! The kernel may take milliseconds to tell, so a background thread measures. It sleeps until a core asks.
 
+use std::fs::File;
+use std::io::Read;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -76,7 +78,12 @@ impl Measured {
     /// Returns `None` if the kernel does not tell.
     fn renew(&self) -> Option<()> {
         let read = || {
-            let stat = std::fs::read_to_string("/proc/stat").ok()?;
+            // Without a capacity, the file would be read in many small steps.
+            let mut stat = String::with_capacity(8 << 10);
+            File::open("/proc/stat")
+                .ok()?
+                .read_to_string(&mut stat)
+                .ok()?;
             Some((Clock::new().now(), parse(&stat, &self.cpus)?))
         };
         let (began, before) = read()?;

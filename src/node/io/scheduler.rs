@@ -147,7 +147,7 @@ impl Scheduler {
         let next = || self.tasks[queue as usize].borrow_mut().pop_front();
         while let Some(task) = next() {
             task.run();
-            if self.is_slice_over() {
+            if self.is_idle() || self.is_slice_over() {
                 return true;
             }
             if queue == Queue::Heavy && self.has_tasks(Queue::Connections) {
