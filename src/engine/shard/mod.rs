@@ -25,17 +25,17 @@ pub mod peer_queue;
 pub mod renewal_stream;
 mod request;
 pub mod restart;
+mod upkeep;
 mod view;
 pub mod watch;
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
-use self::activity::{Activity, Kind};
+use self::activity::Activity;
 use self::event::{
     AuthResponse, Caller, ClientRequest, Effects, EndReason, Event, Header, Identity, KnownMembers,
-    LeaseRequest, LocalRequest, LogEffect, Member, MembershipRequest, MigrationStep, Notice,
-    PeerMessage, Refusal, Request, Response, WriteRequest,
+    LeaseRequest, LocalRequest, Member, MembershipRequest, MigrationStep, Notice, Refusal, Request,
+    Response, WriteRequest,
 };
 use self::group::Group;
 use self::group::consensus::has_others;
@@ -63,17 +63,13 @@ pub use self::state::{cluster, replay, salvage};
 use self::storage::Storage;
 pub use self::storage::checkpoints;
 use self::storage::checkpoints::CheckpointLimits;
-use crate::base::limits::{
-    RECLAIM_UNPAID_CHANGES_MAX, RESPONSE_ESTIMATE_KEYS_MAX, SHARD_QUEUE_REQUESTS_MAX,
-    SLICE_AWAITED_CHECKPOINT_STEPS, SLICE_CHECKPOINT_STEPS, SLICE_READS_STEPS, SLICE_RECLAIM_STEPS,
-};
+use crate::base::limits::{RESPONSE_ESTIMATE_KEYS_MAX, SHARD_QUEUE_REQUESTS_MAX};
 use crate::base::planted::{Defect, Planted};
 use crate::base::{Feature, FeatureLevel, Incarnation, Index, Instant, MemberId, ShardId, Term};
 use crate::keyspace::auth::AuthError;
-use crate::keyspace::request::KeyspaceError;
 use crate::keyspace::steps::Steps;
 use crate::raft::{self, Output, Raft, Windows};
-use crate::wal::{Appender, CommitStep};
+use crate::wal::Appender;
 
 /// Settings of a shard, beside its log.
 #[derive(Clone, Debug)]
@@ -356,34 +352,7 @@ impl Shard {
             Event::PeerStalled(peer) => self.raft.peer_stalled(peer, now),
             Event::KnownMembersStored(stored) => self.known_members_stored(&stored),
             Event::LogRead { read, bytes } => self.log_read(&read, &bytes),
-            Event::Tick { memory_used_bytes } => {
-                self.memory_measured(memory_used_bytes, now);
-                self.storage.checkpoints.tick(now);
-                self.requests.forwards.tick();
-                self.delays.tick(&self.raft, now);
-                self.raft.tick(now, &mut self.outputs);
-                self.chase_overdue_forwards(now);
-                self.tick_renewals(now);
-                self.tick_reads();
-                self.tick_pace(now);
-                self.watch_sync(now);
-                self.watch_disk_space(now);
-                self.tick_budgets(now);
-                self.tick_membership();
-                self.take_early_writes();
-                self.adapt_timeouts(now);
-                self.tick_priority(now);
-                self.group.leaderless.tick(&self.raft, now);
-                self.state.cluster.tokens.tick(now, self.settings.token_ttl);
-                if let Some(kept) = self.settings.auto_compaction {
-                    let revision = self.state.keyspace.committed_revision();
-                    self.compactor.tick(kept, now, revision);
-                }
-                self.tick_sharding(now);
-                self.tick_v2(now);
-                self.expire(now);
-                self.requests.bulk.expire(&mut effects.answers, now);
-            }
+            Event::Tick { memory_used_bytes } => self.tick(memory_used_bytes, now, effects),
             Event::LogIdle => {
                 if self.storage.log.needs_seal() {
                     self.storage.log.stage_seal();
@@ -424,6 +393,36 @@ impl Shard {
             .group
             .release_held(&self.raft, now, &mut effects.messages);
         held.into_iter().chain(self.requests.rounds.due).min()
+    }
+
+    #[cold]
+    fn tick(&mut self, memory_used_bytes: u64, now: Instant, effects: &mut Effects) {
+        self.memory_measured(memory_used_bytes, now);
+        self.storage.checkpoints.tick(now);
+        self.requests.forwards.tick();
+        self.delays.tick(&self.raft, now);
+        self.raft.tick(now, &mut self.outputs);
+        self.chase_overdue_forwards(now);
+        self.tick_renewals(now);
+        self.tick_reads();
+        self.tick_pace(now);
+        self.watch_sync(now);
+        self.watch_disk_space(now);
+        self.tick_budgets(now);
+        self.tick_membership();
+        self.take_early_writes();
+        self.adapt_timeouts(now);
+        self.tick_priority(now);
+        self.group.leaderless.tick(&self.raft, now);
+        self.state.cluster.tokens.tick(now, self.settings.token_ttl);
+        if let Some(kept) = self.settings.auto_compaction {
+            let revision = self.state.keyspace.committed_revision();
+            self.compactor.tick(kept, now, revision);
+        }
+        self.tick_sharding(now);
+        self.tick_v2(now);
+        self.expire(now);
+        self.requests.bulk.expire(&mut effects.answers, now);
     }
 
     fn take_from_client(&mut self, asked: ClientRequest) {
@@ -540,157 +539,6 @@ impl Shard {
         i64::try_from(millis.div_ceil(1_000)).unwrap_or(i64::MAX)
     }
 
-    /// Follows every event, in phases. Each phase needs the results of those before it.
-    ///
-    /// Writes, reads, reclaim and checkpoints share the turn, so none stops the others for longer than a turn.
-    fn upkeep(&mut self, now: Instant, steps: &mut Steps, effects: &mut Effects) {
-        self.flush_consensus(now);
-        self.identify_waiting();
-        let [for_reclaim, for_checkpoint, for_reads] = self.reserve_steps(steps);
-        self.advance_head(now, steps);
-        // What was appended leaves in this turn, and what was evaluated without an entry asks for its round.
-        self.flush_consensus(now);
-        steps.put_back(for_reads);
-        self.activity.begin(Kind::Read.into());
-        self.run_reads(steps);
-        self.activity.end();
-        steps.put_back(for_reclaim);
-        self.end_costly_cursors(now);
-        self.state.reclaim(steps);
-        steps.put_back(for_checkpoint);
-        self.drive_checkpoints(now, steps, effects);
-        self.compare_digest(now, effects);
-        if self.is_fenced() {
-            return;
-        }
-        let settled = self.raft.commit().min(self.storage.log.durable_index());
-        self.delays.note_settled(settled, now);
-        self.drive_log(now, effects);
-        self.release();
-        self.ask_root();
-        let earlier = effects.answers.len();
-        self.deliver(now, effects);
-        self.requests.bulk.observe(&effects.answers[earlier..], now);
-    }
-
-    /// Carries out the decisions of consensus.
-    fn flush_consensus(&mut self, now: Instant) {
-        let has_older_builds = !self.may_write(Feature::ReadPromises);
-        self.raft.set_older_builds(has_older_builds);
-        self.raft.flush(now, &mut self.outputs);
-        self.follow_raft(VecDeque::new());
-        self.follow_timing();
-        self.settle_reads();
-    }
-
-    /// Sets steps aside for reclaim, for the checkpoint and for reads, so that writes cannot take them all.
-    fn reserve_steps(&mut self, steps: &mut Steps) -> [Steps; 3] {
-        let checkpoints = &self.storage.checkpoints;
-        // What a checkpoint keeps from being freed grows with every write.
-        let is_awaited = self.state.keyspace.changes_pinned() > RECLAIM_UNPAID_CHANGES_MAX
-            && checkpoints.is_pinned_lowest(&mut self.state.keyspace);
-        let checkpoint_steps = if is_awaited {
-            SLICE_AWAITED_CHECKPOINT_STEPS
-        } else {
-            SLICE_CHECKPOINT_STEPS
-        };
-        [
-            share(self.state.reclaiming, SLICE_RECLAIM_STEPS),
-            share(checkpoints.has_work(), checkpoint_steps),
-            share(self.can_read(), SLICE_READS_STEPS),
-        ]
-        .map(|share| steps.part(share))
-    }
-
-    /// Turns queued writes into entries at a leader, and into forwards at a follower.
-    fn advance_head(&mut self, now: Instant, steps: &mut Steps) {
-        self.repair_log();
-        // Before any lease can expire.
-        self.run_renewals(steps);
-        if !self.holds_applies() {
-            self.evaluate_writes(steps);
-        }
-        self.activity.end();
-        self.decide_cut_writes();
-        self.limit_acknowledgements();
-        self.change_members();
-        self.move_leader(now);
-        // Responses that leave make room for what is forwarded.
-        self.release_forwards();
-        self.retry_closed_forwards();
-        self.forward_writes(now);
-    }
-
-    /// Sends, receives and writes checkpoints, and releases the log that they cover.
-    fn drive_checkpoints(&mut self, now: Instant, steps: &mut Steps, effects: &mut Effects) {
-        self.drive_transfers(now);
-        self.receive_checkpoint(now, steps);
-        self.write_checkpoint(steps, effects);
-        self.release_log(now, effects);
-        self.answer_backups();
-    }
-
-    /// Starts reads whose round is confirmed and whose index is committed here.
-    fn settle_reads(&mut self) {
-        let committed = if self.settings.planted.has(Defect::ReadBeforeCaughtUp) {
-            Index(u64::MAX)
-        } else {
-            self.state.keyspace.committed_index()
-        };
-        let its_term = || self.raft.log().term_at(committed);
-        self.requests.reads.settle(committed, its_term);
-        self.end_lag();
-    }
-
-    fn drive_log(&mut self, now: Instant, effects: &mut Effects) {
-        if !self.storage.log.in_flight() {
-            match self.storage.log.commit() {
-                CommitStep::Nothing => {}
-                CommitStep::Commit(commit) => {
-                    if self.settings.planted.has(Defect::AcknowledgedBeforeSync) {
-                        self.raft.log_durable(commit.last_index, &mut self.outputs);
-                        self.follow_raft(VecDeque::new());
-                    }
-                    self.sync_begins(now);
-                    effects.log.push(LogEffect::Commit(commit));
-                }
-                CommitStep::OpenSegment(_) => match self.storage.spare.take() {
-                    Some(spare) => {
-                        self.sync_begins(now);
-                        let opening = self.storage.log.open_segment(spare);
-                        effects.log.push(LogEffect::OpenSegment(opening));
-                    }
-                    // After a cut, the first durable commit must be the one with which the log begins anew.
-                    None if self.storage.space.lacks_segment
-                        && !self.group.known.just_cut
-                        && let Some(seal) = self.storage.log.overtaking_seal() =>
-                    {
-                        self.sync_begins(now);
-                        effects.log.push(LogEffect::Commit(seal));
-                    }
-                    None => self.waits_for_segment(now),
-                },
-            }
-        }
-        effects.log.extend(self.storage.request_segment());
-    }
-
-    /// Sends the responses that nothing holds up any more.
-    fn release(&mut self) {
-        let keyspace = &self.state.keyspace;
-        let (committed, reclaimed) = (keyspace.committed_index(), keyspace.reclaimed_through());
-        let raft = &self.raft;
-        let has = |member, index| {
-            let progress = raft.progress(member);
-            progress.is_some_and(|progress| progress.matched >= index)
-        };
-        self.requests
-            .release(committed, reclaimed, raft.term(), has);
-        self.release_renewals();
-        // A checkpoint that came in this turn may hold the index that some of these wait for.
-        self.release_forwards();
-    }
-
     /// Answers a pending request at the state that readers see. Does nothing if the request has left.
     fn finish(&mut self, key: RequestKey, result: Result<Response, Refusal>) {
         self.finish_at(key, self.state.keyspace.committed_revision(), result);
@@ -735,68 +583,4 @@ impl Shard {
             result,
         });
     }
-
-    /// Hands the responses and messages of this event to the driver.
-    fn deliver(&mut self, now: Instant, effects: &mut Effects) {
-        let knows_limits = self.may_write(Feature::WriteLimits);
-        for response in self.requests.outgoing.drain(..) {
-            match response.to {
-                Origin::Client(ticket) if self.sharding.is_spread(ticket) => {
-                    self.sharding.root_answered(response.into_answer(ticket))
-                }
-                Origin::Client(ticket) => effects.answers.push(response.into_answer(ticket)),
-                // That member finds the outcome in its log, or another leader's.
-                Origin::Member { term: Some(_), .. }
-                    if matches!(
-                        response.result,
-                        Err(Refusal::TimedOut | Refusal::TimedOutBy(_))
-                    ) => {}
-                Origin::Member {
-                    member, request, ..
-                } => {
-                    // A removed member gets no more entries. Its client, who may have asked to remove it, cannot wait for
-                    // one.
-                    let is_removed = self.state.cluster.is_removed(member);
-                    let result = match response.result {
-                        Err(
-                            Refusal::Auth(AuthError::TooManyLookups)
-                            | Refusal::Keyspace(KeyspaceError::Limit(_)),
-                        ) if !knows_limits => Err(Refusal::TooLarge),
-                        result => result,
-                    };
-                    let message = PeerMessage::Forwarded {
-                        request,
-                        index: if is_removed { Index(0) } else { response.index },
-                        header: response.header,
-                        result,
-                    };
-                    self.group.messages.push((member, message));
-                }
-            }
-        }
-        self.sharding.deliver(effects);
-        self.send_lagging(&mut effects.log_reads);
-        let admission_version = (
-            self.membership_changes(),
-            self.raft.peer_incarnations_version(),
-            self.state.cluster.changed_at(),
-        );
-        if self.group.admission_version != Some(admission_version) {
-            self.group.admission_version = Some(admission_version);
-            effects.admission = Some(self.admission());
-        }
-        let changes = self.membership_changes();
-        self.group
-            .send(&self.raft, changes, now, &mut effects.messages);
-        effects.notices.append(&mut self.notices);
-        if let Some(known) = self.group.begin_storing() {
-            effects.known_members = Some(known);
-        }
-        effects.end = self.end;
-    }
-}
-
-/// Returns the steps reserved for a kind of work; zero while there is none.
-fn share(has_work: bool, steps: usize) -> usize {
-    if has_work { steps } else { 0 }
 }
