@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 
 use super::Raft;
 use super::message::{Body, Standing};
-use super::progress::ProgressState;
+use super::progress::{Progress, ProgressState};
 use super::types::{Output, Role};
 use crate::base::planted::Defect;
 use crate::base::{Index, MemberId};
@@ -79,16 +79,21 @@ impl Raft {
             .collect()
     }
 
-    /// Sends a notice if the follower waits for entries that are durable here and not committed.
+    /// Returns the highest index that a follower waits for, if it is durable here, and neither committed nor notified.
+    pub(super) fn due_notice(&self, progress: &Progress) -> Option<Index> {
+        let index = progress.awaited.min(self.durable);
+        (index > progress.notified.max(self.hard_state.commit)).then_some(index)
+    }
+
+    /// Sends a due notice, if the follower can commit by it.
     pub(super) fn send_durable_notice(&mut self, to: MemberId, outputs: &mut Vec<Output>) {
         let progress = &self.leading.progress[&to];
-        let index = progress.awaited.min(self.durable);
-        let is_due = index > progress.notified.max(self.hard_state.commit)
+        if let Some(index) = self.due_notice(progress)
             && progress.state == ProgressState::Replicate
             && progress.is_intact()
             && self.is_quorum_with(to)
-            && !self.has_change_in_progress();
-        if is_due {
+            && !self.has_change_in_progress()
+        {
             self.progress_of(to).notified = index;
             self.leading.notified = self.leading.notified.max(index);
             self.send(to, Body::DurableNotice(index), outputs);

@@ -203,9 +203,10 @@ impl Raft {
 
     /// Returns the incarnation that an entry in force names, unless that entry can only be cut off.
     pub(super) fn logged_incarnation(&self, member: MemberId) -> Option<Incarnation> {
-        let named = self.membership().incarnations.get(&member).copied();
-        let committed = self.committed_incarnation(member);
-        committed.or_else(|| named.filter(|_| !self.identity.overruled.contains(&member)))
+        self.committed_incarnation(member).or_else(|| {
+            let named = self.membership().incarnations.get(&member).copied();
+            named.filter(|_| !self.identity.overruled.contains(&member))
+        })
     }
 
     /// Returns the incarnation that a committed entry names.
@@ -232,11 +233,12 @@ impl Raft {
             }
             return false;
         }
+        if self.durable_incarnation(from) == Some(incarnation) {
+            return true;
+        }
         match self.incarnation_of(from) {
             Some(known) if known == incarnation => {
-                if self.durable_incarnation(from).is_none() {
-                    self.identity.note_unknown_peer(from, incarnation, self.now);
-                }
+                self.identity.note_unknown_peer(from, incarnation, self.now);
                 true
             }
             Some(_) if self.planted.has(Defect::WipedDirectoryVotes) => true,

@@ -270,6 +270,12 @@ impl Raft {
     pub(super) fn send_appends(&mut self, outputs: &mut Vec<Output>) {
         let last = self.terms.last_index();
         let commit = self.hard_state.commit;
+        let is_informed = |progress: &Progress| {
+            progress.has_all(last, commit) && self.due_notice(progress).is_none()
+        };
+        if self.leading.progress.values().all(is_informed) {
+            return;
+        }
         for to in self.others() {
             while self.send_append(to, last, commit, outputs) {}
             self.send_durable_notice(to, outputs);
@@ -290,7 +296,7 @@ impl Raft {
             return false;
         };
         let probe = progress.state != ProgressState::Replicate;
-        if !probe && progress.next > last && progress.known_commit() >= commit {
+        if progress.has_all(last, commit) {
             return false;
         }
         let withheld = probe && progress.lost_entries;

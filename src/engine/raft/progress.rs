@@ -153,6 +153,11 @@ impl Progress {
             .max(self.notified.min(self.counted_match()))
     }
 
+    /// Returns whether the follower was sent all entries up to `last`, and knows `commit`.
+    pub(super) fn has_all(&self, last: Index, commit: Index) -> bool {
+        self.state == ProgressState::Replicate && self.next > last && self.known_commit() >= commit
+    }
+
     /// Returns whether entries are in flight.
     #[must_use]
     pub fn is_waiting(&self) -> bool {

@@ -133,8 +133,11 @@ impl Raft {
     }
 
     fn doubled(&self, span: Duration, times: u32) -> Duration {
-        span.saturating_mul(2_u32.saturating_pow(times))
-            .min(self.timeout_ceiling())
+        let span = match times {
+            0 => span,
+            _ => span.saturating_mul(2_u32.saturating_pow(times)),
+        };
+        span.min(self.timeout_ceiling())
     }
 
     /// Returns the time between the campaigns of two ranks, and before the first retry.

@@ -1,7 +1,7 @@
 //! The work that follows an event: consensus, writes, reads, reclaim, checkpoints, the log and responses.
 //!
-//! At everyday rates this code is cold at each wake, so a visit to an idle part costs about as much as real work. Each
-//! part is called only if the queue that it works on is not empty. No flag is kept for that, so none can be stale.
+//! At everyday rates this code is cold at each wake, so a visit to an idle part costs about as much as real work. Most
+//! parts are called only if their queue is not empty. No flag is kept for that, so none can be stale.
 
 use std::collections::VecDeque;
 
@@ -26,21 +26,29 @@ impl Shard {
     /// Writes, reads, reclaim and checkpoints share the turn, so none stops the others for longer than a turn.
     pub(super) fn upkeep(&mut self, now: Instant, steps: &mut Steps, effects: &mut Effects) {
         self.flush_consensus(now);
-        self.identify_waiting();
+        if self.can_identify() {
+            self.identify_waiting();
+        }
         let [for_reclaim, for_checkpoint, for_reads] = self.reserve_steps(steps);
         self.advance_head(now, steps);
         // What was appended leaves in this turn, and what was evaluated without an entry asks for its round.
         self.flush_consensus(now);
         steps.put_back(for_reads);
-        self.activity.begin(Kind::Read.into());
-        self.run_reads(steps);
-        self.activity.end();
+        if self.has_reads() {
+            self.activity.begin(Kind::Read.into());
+            self.run_reads(steps);
+            self.activity.end();
+        }
         steps.put_back(for_reclaim);
-        self.end_costly_cursors(now);
+        if self.state.keyspace.holds_compacted() {
+            self.end_costly_cursors(now);
+        }
         self.state.reclaim(steps);
         steps.put_back(for_checkpoint);
         self.drive_checkpoints(now, steps, effects);
-        self.compare_digest(now, effects);
+        if self.group.compare.is_some() {
+            self.compare_digest(now, effects);
+        }
         if self.is_fenced() {
             return;
         }
@@ -48,7 +56,9 @@ impl Shard {
         self.delays.note_settled(settled, now);
         self.drive_log(now, effects);
         self.release();
-        self.ask_root();
+        if !self.is_root() {
+            self.ask_root();
+        }
         let earlier = effects.answers.len();
         self.deliver(now, effects);
         self.requests.bulk.observe(&effects.answers[earlier..], now);
@@ -59,7 +69,9 @@ impl Shard {
         let has_older_builds = !self.may_write(Feature::ReadPromises);
         self.raft.set_older_builds(has_older_builds);
         self.raft.flush(now, &mut self.outputs);
-        self.follow_raft(VecDeque::new());
+        if !self.outputs.is_empty() {
+            self.follow_raft(VecDeque::new());
+        }
         self.follow_timing();
         self.settle_reads();
     }
@@ -85,7 +97,9 @@ impl Shard {
 
     /// Turns queued writes into entries at a leader, and into forwards at a follower.
     fn advance_head(&mut self, now: Instant, steps: &mut Steps) {
-        self.repair_log();
+        if self.storage.repair.is_due() {
+            self.repair_log();
+        }
         // Before any lease can expire.
         self.run_renewals(steps);
         if !self.holds_applies() {
@@ -94,21 +108,33 @@ impl Shard {
         self.activity.end();
         self.decide_cut_writes();
         self.limit_acknowledgements();
-        self.change_members();
-        self.move_leader(now);
+        if self.raft.may_change() {
+            self.change_members();
+        }
+        if self.requests.members.has_moves() {
+            self.move_leader(now);
+        }
         // Responses that leave make room for what is forwarded.
-        self.release_forwards();
+        if self.requests.forwards.has_answered() {
+            self.release_forwards();
+        }
         self.retry_closed_forwards();
-        self.forward_writes(now);
+        if !self.requests.writes.is_empty() {
+            self.forward_writes(now);
+        }
     }
 
     /// Sends, receives and writes checkpoints, and releases the log that they cover.
     fn drive_checkpoints(&mut self, now: Instant, steps: &mut Steps, effects: &mut Effects) {
         self.drive_transfers(now);
-        self.receive_checkpoint(now, steps);
+        if self.storage.checkpoints.incoming.is_receiving() {
+            self.receive_checkpoint(now, steps);
+        }
         self.write_checkpoint(steps, effects);
         self.release_log(now, effects);
-        self.answer_backups();
+        if !self.requests.backups.is_empty() {
+            self.answer_backups();
+        }
     }
 
     /// Starts reads whose round is confirmed and whose index is committed here.
@@ -169,11 +195,42 @@ impl Shard {
             .release(committed, reclaimed, raft.term(), has);
         self.release_renewals();
         // A checkpoint that came in this turn may hold the index that some of these wait for.
-        self.release_forwards();
+        if self.requests.forwards.has_answered() {
+            self.release_forwards();
+        }
     }
 
     /// Hands the responses and messages of this event to the driver.
     fn deliver(&mut self, now: Instant, effects: &mut Effects) {
+        if !self.requests.outgoing.is_empty() {
+            self.route_responses(effects);
+        }
+        self.sharding.deliver(effects);
+        if self.group.sending.has_lagging() {
+            self.send_lagging(&mut effects.log_reads);
+        }
+        let admission_version = (
+            self.membership_changes(),
+            self.raft.peer_incarnations_version(),
+            self.state.cluster.changed_at(),
+        );
+        if self.group.admission_version != Some(admission_version) {
+            self.group.admission_version = Some(admission_version);
+            effects.admission = Some(self.admission());
+        }
+        let changes = self.membership_changes();
+        self.group
+            .send(&self.raft, changes, now, &mut effects.messages);
+        if !self.notices.is_empty() {
+            effects.notices.append(&mut self.notices);
+        }
+        if let Some(known) = self.group.begin_storing() {
+            effects.known_members = Some(known);
+        }
+        effects.end = self.end;
+    }
+
+    fn route_responses(&mut self, effects: &mut Effects) {
         let knows_limits = self.may_write(Feature::WriteLimits);
         for response in self.requests.outgoing.drain(..) {
             match response.to {
@@ -210,25 +267,6 @@ impl Shard {
                 }
             }
         }
-        self.sharding.deliver(effects);
-        self.send_lagging(&mut effects.log_reads);
-        let admission_version = (
-            self.membership_changes(),
-            self.raft.peer_incarnations_version(),
-            self.state.cluster.changed_at(),
-        );
-        if self.group.admission_version != Some(admission_version) {
-            self.group.admission_version = Some(admission_version);
-            effects.admission = Some(self.admission());
-        }
-        let changes = self.membership_changes();
-        self.group
-            .send(&self.raft, changes, now, &mut effects.messages);
-        effects.notices.append(&mut self.notices);
-        if let Some(known) = self.group.begin_storing() {
-            effects.known_members = Some(known);
-        }
-        effects.end = self.end;
     }
 }
 

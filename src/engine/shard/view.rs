@@ -78,11 +78,11 @@ impl Shard {
     }
 
     pub(super) fn can_read(&self) -> bool {
-        (self.requests.reads.has_work()
-            || self.has_due_v2_waiters()
-            || self.has_due_local_response())
-            && self.has_auth()
-            && self.has_keys()
+        self.has_reads() && self.has_auth() && self.has_keys()
+    }
+
+    pub(super) fn has_reads(&self) -> bool {
+        self.requests.reads.has_work() || self.has_due_v2_waiters() || self.has_due_local_response()
     }
 
     fn has_awaited_work(&self) -> bool {
@@ -172,7 +172,7 @@ impl Shard {
     #[must_use]
     pub fn is_dormant(&self) -> bool {
         let settings = &self.settings;
-        self.state.cluster.members_at_head().count() == 1
+        !self.group.has_peers
             && self.raft.role() == Role::Leader
             && self.state.keyspace.lease_count() == 0
             && self.state.keyspace.v2().earliest_deadline().is_none()

@@ -30,7 +30,8 @@ impl Shard {
     /// that is being handled, in order.
     pub(in crate::shard) fn follow_raft(&mut self, mut incoming: VecDeque<Incoming>) {
         while !self.outputs.is_empty() {
-            for output in std::mem::take(&mut self.outputs) {
+            let mut outputs = std::mem::take(&mut self.outputs);
+            for output in outputs.drain(..) {
                 match output {
                     // Every commit of the log carries it.
                     Output::PersistHardState(_) => {}
@@ -128,6 +129,10 @@ impl Shard {
                     }
                     Output::ResetLog { base } => self.begin_anew(base),
                 }
+            }
+            if self.outputs.is_empty() {
+                // Keeps the allocation.
+                self.outputs = outputs;
             }
             self.storage.log.set_hard_state(self.raft.hard_state());
         }

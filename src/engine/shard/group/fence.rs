@@ -62,6 +62,7 @@ impl Fence {
 
 impl Shard {
     /// Compares this member's state with the leader's, when it has come as far. Fences the member at a mismatch.
+    #[cold]
     pub(in crate::shard) fn compare_digest(&mut self, now: Instant, effects: &mut Effects) {
         let committed = self.state.keyspace.committed_index();
         let Some(theirs) = self

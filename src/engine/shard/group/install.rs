@@ -105,6 +105,10 @@ impl Receiving {
 }
 
 impl Incoming {
+    pub(crate) fn is_receiving(&self) -> bool {
+        self.receiving.is_some()
+    }
+
     /// Whether nothing comes and nothing is left of what came.
     pub(crate) fn is_idle(&self) -> bool {
         self.receiving.is_none() && self.draining == 0
@@ -249,6 +253,7 @@ impl Shard {
     }
 
     /// Reads blocks that came, for what is left of the slice, and goes on when there are no more.
+    #[cold]
     pub(in crate::shard) fn receive_checkpoint(&mut self, now: Instant, steps: &mut Steps) {
         // The leader that offered it may be gone, and the log may have passed the checkpoint. Then no member sends the
         // rest, and meanwhile this member could take no checkpoint of its own.

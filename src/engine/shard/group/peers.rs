@@ -42,6 +42,10 @@ struct Lagging {
 }
 
 impl Sending {
+    pub(crate) fn has_lagging(&self) -> bool {
+        !self.lagging.is_empty()
+    }
+
     /// Nothing that waits is sent any more.
     pub(crate) fn clear(&mut self) {
         self.lagging.clear();
@@ -89,10 +93,8 @@ impl Shard {
     }
 
     /// Sends what can be sent of what lags, and asks for what must be read.
+    #[cold]
     pub(in crate::shard) fn send_lagging(&mut self, reads: &mut Vec<LogRead>) {
-        if self.group.sending.lagging.is_empty() {
-            return;
-        }
         for (to, mut lagging) in std::mem::take(&mut self.group.sending.lagging) {
             while let Some(message) = lagging.messages.front() {
                 let Body::Append(append) = &message.body else {

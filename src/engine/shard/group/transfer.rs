@@ -168,8 +168,13 @@ impl Shard {
     pub(in crate::shard) fn drive_transfers(&mut self, now: Instant) {
         if self.group.transfers.to.is_empty() {
             self.group.transfers.holds_writes = false;
-            return;
+        } else {
+            self.send_checkpoints(now);
         }
+    }
+
+    #[cold]
+    fn send_checkpoints(&mut self, now: Instant) {
         let raft = &self.raft;
         self.group.transfers.to.retain(|&to, _| {
             let progress = raft.progress(to);

@@ -79,6 +79,7 @@ impl Shard {
     }
 
     /// Looks a second time for the tokens whose round has ended.
+    #[cold]
     pub(in crate::shard) fn identify_waiting(&mut self) {
         while self.can_identify()
             && let Some(waiting) = self.requests.unidentified.pop_front()

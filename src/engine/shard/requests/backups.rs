@@ -43,6 +43,7 @@ impl Shard {
     }
 
     /// Answers the requests for which the last checkpoint is new enough.
+    #[cold]
     pub(in crate::shard) fn answer_backups(&mut self) {
         let last = self.storage.checkpoints.readable_index();
         for (index, key, caller) in std::mem::take(&mut self.requests.backups) {

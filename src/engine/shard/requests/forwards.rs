@@ -153,6 +153,10 @@ impl Answered {
 }
 
 impl Forwards {
+    pub(crate) fn has_answered(&self) -> bool {
+        !self.answered.is_empty()
+    }
+
     /// Numbers forwards as no earlier process of this member has, if `seed` is another one at each start.
     pub(crate) fn new(seed: u64) -> Forwards {
         Forwards {

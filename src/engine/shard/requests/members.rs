@@ -71,6 +71,10 @@ struct Move {
 }
 
 impl MemberRequests {
+    pub(crate) fn has_moves(&self) -> bool {
+        !self.moves.is_empty()
+    }
+
     pub(crate) fn retain(&mut self, keep: impl Fn(RequestKey) -> bool) {
         self.changes.retain(|change| keep(change.key));
         self.removals.retain(|(_, change)| keep(change.key));
@@ -451,6 +455,7 @@ impl Shard {
     }
 
     /// Begins requested transfers, and responds to those that are complete.
+    #[cold]
     pub(in crate::shard) fn move_leader(&mut self, now: Instant) {
         for mut one in std::mem::take(&mut self.requests.members.moves) {
             if !one.begun {

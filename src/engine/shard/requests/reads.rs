@@ -166,6 +166,7 @@ impl Reads {
 impl Shard {
     /// Runs reads for what is left of the turn: new ones first, because most are short, with at most half
     /// of it; then those under way, one after the other.
+    #[inline(never)]
     pub(in crate::shard) fn run_reads(&mut self, steps: &mut Steps) {
         if !self.has_keys() {
             return;

@@ -176,11 +176,17 @@ impl Shard {
     }
 
     /// Forwards new renewals. A leader renews for half of the slice.
+    #[inline]
     pub(in crate::shard) fn run_renewals(&mut self, steps: &mut Steps) {
-        let renewals = &self.requests.renewals;
-        if renewals.arrived.is_empty() && renewals.unsettled.is_empty() {
-            return;
+        if !(self.requests.renewals.arrived.is_empty()
+            && self.requests.renewals.unsettled.is_empty())
+        {
+            self.run_queued_renewals(steps);
         }
+    }
+
+    #[inline(never)]
+    fn run_queued_renewals(&mut self, steps: &mut Steps) {
         if self.raft.role() != Role::Leader {
             return self.forward_renewals();
         }

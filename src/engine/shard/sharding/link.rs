@@ -148,10 +148,8 @@ impl Shard {
     }
 
     /// Asks the questions that are due, at the end of an event.
+    #[inline(never)]
     pub(in crate::shard) fn ask_root(&mut self) {
-        if self.is_root() {
-            return;
-        }
         for lane in [Lane::Poll, Lane::Check] {
             let link = &self.sharding.link;
             let is_free = link.asked[lane as usize].is_none()

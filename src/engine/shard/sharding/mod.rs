@@ -69,13 +69,16 @@ impl Outbox {
 
 impl Sharding {
     pub(super) fn deliver(&mut self, effects: &mut Effects) {
+        if self.outbox.questions.is_empty() && self.outbox.answers.is_empty() {
+            return;
+        }
         effects.questions.append(&mut self.outbox.questions);
         effects.answers.append(&mut self.outbox.answers);
     }
 }
 
 impl Shard {
-    fn is_root(&self) -> bool {
+    pub(super) fn is_root(&self) -> bool {
         self.settings.shard == ShardId::ROOT
     }
 

@@ -41,6 +41,10 @@ pub(crate) struct AutoCompactor {
 }
 
 impl AutoCompactor {
+    pub(crate) fn is_due(&self) -> bool {
+        self.due.is_some()
+    }
+
     /// Looks at the committed revision if it is time to.
     pub(crate) fn tick(&mut self, kept: AutoCompaction, now: Instant, revision: i64) {
         if self.next_look.is_some_and(|next| now < next) {
@@ -70,6 +74,7 @@ impl AutoCompactor {
 
 impl Shard {
     /// Begins a compaction that is due, by an entry. Called when the head is free.
+    #[cold]
     pub(in crate::shard) fn compact_automatically(&mut self, steps: &mut Steps) {
         let Some(revision) = self.compactor.due.take() else {
             return;

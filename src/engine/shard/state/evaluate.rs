@@ -160,7 +160,7 @@ impl Shard {
             // The head may be changing again at the end of each slice.
             self.run_renewals(steps);
             self.run_lease_timers(steps);
-            if self.may_evaluate() {
+            if self.compactor.is_due() && self.may_evaluate() {
                 self.compact_automatically(steps);
             }
         }
@@ -213,8 +213,13 @@ impl Shard {
 
     /// Applies what the log holds. Returns whether nothing is left. The responses to writes that this member has forwarded
     /// wait for the commit from then on, like those of a leader.
+    #[inline]
     fn apply(&mut self, steps: &mut Steps) -> bool {
         self.activity.begin(Kind::Entries.into());
+        !self.state.applier.has_work() || self.apply_queued(steps)
+    }
+
+    fn apply_queued(&mut self, steps: &mut Steps) -> bool {
         let done = self.state.apply(steps);
         for outcome in self.state.applier.take_outcomes() {
             let OwnOutcome {

@@ -324,9 +324,11 @@ impl Shard {
 
     /// Begins a checkpoint when one is due, and writes on at the one that was begun.
     pub(in crate::shard) fn write_checkpoint(&mut self, steps: &mut Steps, effects: &mut Effects) {
-        effects
-            .checkpoint
-            .append(&mut self.storage.checkpoints.effects);
+        if !self.storage.checkpoints.effects.is_empty() {
+            effects
+                .checkpoint
+                .append(&mut self.storage.checkpoints.effects);
+        }
         if self.checkpoint_is_due() {
             self.begin_checkpoint(effects);
         }
@@ -452,6 +454,7 @@ impl Shard {
         }
     }
 
+    #[cold]
     fn begin_checkpoint(&mut self, effects: &mut Effects) {
         let walk = StateWalk::new(&mut self.state.keyspace);
         let mark = walk.mark();
@@ -535,6 +538,18 @@ impl Shard {
             let remove = CheckpointEffect::RemoveBefore(files_before);
             effects.checkpoint.push(remove);
         }
+        // Usually the oldest segment is still needed, and consensus has released the entries before it.
+        let mut firsts = self
+            .storage
+            .log
+            .segments()
+            .map(|segment| segment.first_index);
+        if firsts.next() <= Some(self.raft.log().base().index.next())
+            && firsts.next().is_none_or(|second| second > files_before)
+        {
+            return;
+        }
+        drop(firsts);
         let needless = files_before.min(self.needed_by_followers(now).unwrap_or(marked));
         for sequence in self.storage.log.recyclable(needless) {
             self.storage.log.recycled(sequence);

@@ -191,10 +191,8 @@ impl Shard {
     }
 
     /// Ends the cursors that keep compacted versions, if the quota or the budget is reached.
+    #[cold]
     pub(in crate::shard) fn end_costly_cursors(&mut self, now: Instant) {
-        if !self.state.keyspace.holds_compacted() {
-            return;
-        }
         let size = self.state.keyspace.size_bytes();
         let is_full = self.settings.quota_bytes.is_some_and(|quota| size >= quota)
             || size

@@ -25,6 +25,10 @@ pub(crate) struct Repair {
 }
 
 impl Repair {
+    pub(crate) fn is_due(&self) -> bool {
+        self.to_raise || self.damaged_before.is_some()
+    }
+
     /// Returns whether the repair needs a newer checkpoint than the durable one at `last`. So a checkpoint that fails, or
     /// comes too early, is followed by another one.
     pub(crate) fn wants_checkpoint(&self, last: Index) -> bool {
@@ -55,9 +59,9 @@ impl Shard {
 
     /// Raises the alarm, and takes it back when its reason is gone. Not in the middle of an apply: the next entry
     /// follows when that is complete.
+    #[cold]
     pub(in crate::shard) fn repair_log(&mut self) {
-        let idle = !self.storage.repair.to_raise && self.storage.repair.damaged_before.is_none();
-        if idle || self.requests.job.is_some() || self.raft.next_position().is_none() {
+        if self.requests.job.is_some() || self.raft.next_position().is_none() {
             return;
         }
         let alarm = Alarm {
