@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kontiki_engine::base::limits::TICK_MILLIS;
 use kontiki_engine::keyspace::steps::Steps;
-use kontiki_engine::shard::event::{Event, Notice};
+use kontiki_engine::shard::event::{Event, Notice, PeerMessage};
 
 use super::checker::Verdict;
 use super::cluster::{Cluster, Next};
@@ -44,8 +44,20 @@ impl Cluster {
         process.hub.begin_turn(&process.shard);
         process.shard.begin_turn(now);
         if let Some(event) = event {
-            // Other forwards of this moment share the next event.
-            let Some(event) = process.shard.queue_forward(event, now) else {
+            // Other messages of this moment share the next event.
+            let is_raft = matches!(
+                event,
+                Event::Peer {
+                    message: PeerMessage::Raft { .. },
+                    ..
+                }
+            );
+            let event = match is_raft && self.schedule.next_time() != Some(self.now) {
+                true => Some(event),
+                false => process.shard.queue_message(event, now),
+            };
+            let Some(event) = event else {
+                self.statistics.appends_queued += u64::from(is_raft);
                 self.schedule.plan(self.now, Next::Turn(number, life));
                 return Ok(());
             };

@@ -86,6 +86,8 @@ statistics! {
     appends_held,
     /// Rounds of writes that a leader held and then released.
     write_rounds,
+    /// Appends that shared the upkeep of a later event.
+    appends_queued,
     /// Pending puts that their clients cancelled.
     cancelled,
     /// Writes that came back for the memory of their responses.

@@ -21,7 +21,7 @@ use crate::keyspace::steps::Steps;
 use crate::wal::CommitStep;
 
 impl Shard {
-    /// Follows every event, in phases. Each phase needs the results of those before it.
+    /// Follows each event that was not queued, in phases. Each phase needs the results of those before it.
     ///
     /// Writes, reads, reclaim and checkpoints share the turn, so none stops the others for longer than a turn.
     pub(super) fn upkeep(&mut self, now: Instant, steps: &mut Steps, effects: &mut Effects) {

@@ -424,7 +424,7 @@ impl Turns {
             let is_last = self.group.event_count() == 0;
             if is_last {
                 self.hand_in(event, now, steps);
-            } else if let Some(event) = self.core.shard.queue_forward(event, now) {
+            } else if let Some(event) = self.core.shard.queue_message(event, now) {
                 self.hand_in(event, now, steps);
             }
         }

@@ -74,7 +74,7 @@ type Count = fn(&Statistics) -> u64;
 
 /// So much must happen in a hundred seeds of at least three members and ten minutes each: fewer, and the seeds are not worth
 /// what they seem to be.
-const MINIMUMS_PER_100_SEEDS: [(&str, u64, Count); 34] = [
+const MINIMUMS_PER_100_SEEDS: [(&str, u64, Count); 35] = [
     ("runbooks", 12, |all| all.runbooks),
     ("changes of users and roles", 5_000, |all| all.auth_changes),
     ("graceful stops", 500, |all| all.stops),
@@ -82,6 +82,7 @@ const MINIMUMS_PER_100_SEEDS: [(&str, u64, Count); 34] = [
     ("requests to disarm", 20, |all| all.disarms),
     ("findings of scrubs", 100, |all| all.scrub_findings),
     ("write rounds", 10_000, |all| all.write_rounds),
+    ("appends queued", 10_000, |all| all.appends_queued),
     ("cancelled puts", 1_000, |all| all.cancelled),
     ("bookings of responses", 1_000, |all| all.bookings),
     ("responses built by followers", 1_000, |all| {

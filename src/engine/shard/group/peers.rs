@@ -22,6 +22,9 @@ use crate::shard::requests::origin::Origin;
 use crate::shard::state::replay::Entry;
 use crate::wal;
 
+/// Staged bytes from which each append has its own upkeep, so that a follower that catches up begins its commit early.
+const QUEUED_BYTES_MAX: u64 = 256 << 10;
+
 /// Followers that wait for entries outside memory.
 #[derive(Debug, Default)]
 pub(crate) struct Sending {
@@ -211,25 +214,45 @@ impl Shard {
         self.raft.log_unreadable(to, &mut self.outputs);
     }
 
-    /// Takes a forward or its response without the upkeep of [`Shard::handle`], and returns any other event. The driver must
-    /// hand in another event in the same turn. The forwards of a turn then share one append and one commit of the log.
-    pub fn queue_forward<'e>(&mut self, event: Event<'e>, now: Instant) -> Option<Event<'e>> {
-        if self.is_fenced() {
-            return Some(event);
+    /// Takes a forward, its response, or an append of the known leader without the upkeep of [`Shard::handle`], and returns any
+    /// other event. The driver must hand in another event in the same turn. The messages of a turn then share one upkeep, one
+    /// append and one commit of the log.
+    pub fn queue_message<'e>(&mut self, event: Event<'e>, now: Instant) -> Option<Event<'e>> {
+        match event {
+            Event::Peer {
+                from,
+                incarnation,
+                level,
+                message,
+            } if self.may_queue(from, &message) && !self.is_fenced() => {
+                self.requests.pending.now = now;
+                self.note_level(from, incarnation, level);
+                self.take_peer_message(from, incarnation, message, now);
+                None
+            }
+            event => Some(event),
         }
-        let Event::Peer {
-            from,
-            incarnation,
-            level,
-            message: message @ (PeerMessage::Forward { .. } | PeerMessage::Forwarded { .. }),
-        } = event
-        else {
-            return Some(event);
-        };
-        self.requests.pending.now = now;
-        self.note_level(from, incarnation, level);
-        self.take_peer_message(from, incarnation, message, now);
-        None
+    }
+
+    fn may_queue(&self, from: MemberId, message: &PeerMessage) -> bool {
+        match message {
+            PeerMessage::Forward { .. } | PeerMessage::Forwarded { .. } => true,
+            PeerMessage::Raft {
+                message:
+                    Message {
+                        term,
+                        body: Body::Append(append),
+                        ..
+                    },
+                ..
+            } => {
+                (self.raft.leader(), self.raft.term()) == (Some(from), *term)
+                    && self.storage.log.staged_bytes()
+                        + append.entries.size_bytes.min(QUEUED_BYTES_MAX)
+                        < QUEUED_BYTES_MAX
+            }
+            _ => false,
+        }
     }
 
     /// Another member said something.

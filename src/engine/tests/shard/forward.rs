@@ -452,15 +452,47 @@ fn forwards_share_an_append() {
             level,
             message,
         };
-        assert!(driver.shard.queue_forward(event, driver.now).is_none());
+        assert!(driver.shard.queue_message(event, driver.now).is_none());
     }
-    let other = driver.shard.queue_forward(Event::Continue, driver.now);
+    let other = driver.shard.queue_message(Event::Continue, driver.now);
     driver.hand_in(other.expect("no forward"));
     assert_eq!(driver.messages.len(), 2);
     group.settle();
     for number in numbers {
         assert!(matches!(group.member(from).take(number), Some((_, Ok(_)))));
     }
+}
+
+/// Goal: the appends of one turn share one commit of a follower's log.
+#[test]
+fn appends_share_a_commit() {
+    let (mut group, from, follower) = healthy();
+    let leader = group.member(from);
+    for key in ["a", "b", "c"] {
+        leader.ask(vec![put(key, "1")]);
+    }
+    let (incarnation, level) = (leader.settings.incarnation, leader.settings.level);
+    let appends = Vec::from_iter(leader.messages.extract_if(.., |(to, _)| *to == follower));
+    assert_eq!(appends.len(), 3);
+    let last = leader.shard.log().last_index();
+    let driver = group.member(follower);
+    let before = driver.shard.log().durable_commit();
+    for (_, message) in appends {
+        let event = Event::Peer {
+            from,
+            incarnation,
+            level,
+            message,
+        };
+        assert!(driver.shard.queue_message(event, driver.now).is_none());
+    }
+    driver.hand_in(Event::Continue);
+    driver.settle();
+    let log = driver.shard.log();
+    assert_eq!(
+        (log.durable_index(), log.durable_commit()),
+        (last, before.next())
+    );
 }
 
 /// Returns the body of a message of consensus.

@@ -98,7 +98,10 @@ fn three_members() {
             all.heap_passes > 20,
             all.appends_held > 100 && all.auth_changes > 100,
             all.faults.get(&FaultKind::Break) > Some(&100),
-            all.write_rounds > 10 && all.cancelled > 10 && all.bookings > 10,
+            all.write_rounds > 10
+                && all.appends_queued > 10
+                && all.cancelled > 10
+                && all.bookings > 10,
             all.local_responses > 10 && all.messages_without_room > 0 && all.lasting_backlogs > 0,
             all.lasting_cuts > 2 && all.lasting_breaks > 0,
             all.connected_requests > 1_000 && all.session_renewals > 50,
