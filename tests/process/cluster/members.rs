@@ -13,7 +13,9 @@ use kontiki_harness::messages::{
 use kontiki_harness::server::{Server, ServerOptions, Starting, free_port};
 use kontiki_node::datadir::known;
 
-use crate::cluster::group::{Group, TIME_MAX, ask, eventually, get, program, put, wait_for_text};
+use crate::cluster::group::{
+    Group, TIME_MAX, ask, eventually, get, program, put, wait_for, wait_for_text,
+};
 use crate::cluster::writers::Writers;
 
 /// Path of Kontiki's own Admin.ReplaceMember.
@@ -54,12 +56,13 @@ impl Group {
         block_on(async {
             let mut last = None;
             for (member, _) in self.running() {
-                let client: Client = self.client(member).await;
-                match client.call(path, request).await {
-                    Err(error @ (CallError::Broken(_) | CallError::NotTaken(_))) => {
-                        last = Some(error);
-                    }
-                    Err(error @ CallError::Refused { code: 14, .. }) => last = Some(error),
+                // A removed member exits by itself.
+                let response = match Client::connect(self.options[member].client_address()).await {
+                    Ok(client) => client.call(path, request).await,
+                    Err(error) => Err(CallError::NotTaken(error.to_string())),
+                };
+                match response {
+                    Err(error) if is_unavailable(&error) => last = Some(error),
                     answer => return answer,
                 }
             }
@@ -82,8 +85,13 @@ impl Group {
 
     fn listed(&self) -> Vec<Member> {
         let request = MemberListRequest { linearizable: true };
-        let list: MemberListResponse = self.call(MEMBER_LIST, &request).expect("a list");
-        list.members
+        // All members may fail the read during a change of the leader.
+        let list: Result<MemberListResponse, _> =
+            wait_for(|| match self.call(MEMBER_LIST, &request) {
+                Err(error) if is_unavailable(&error) => Err(error),
+                response => Ok(response),
+            });
+        list.expect("a list").members
     }
 
     fn id_of(&self, member: usize) -> u64 {
@@ -109,6 +117,13 @@ impl Group {
             "this member was removed from the cluster",
         );
     }
+}
+
+fn is_unavailable(error: &CallError) -> bool {
+    matches!(
+        error,
+        CallError::Broken(_) | CallError::NotTaken(_) | CallError::Refused { code: 14, .. }
+    )
 }
 
 /// Gives a new member the flags that etcdctl prints, and returns its id.
