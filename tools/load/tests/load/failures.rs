@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::server::{Manner, TestServer};
+use kontiki_load::report::runs;
 use kontiki_load::result::{ResultFile, RunResult};
 use kontiki_load::run::{RecordClock, RecordSpec};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
@@ -79,11 +80,19 @@ fn counts_every_operation() {
 #[test]
 fn parts_of_the_latency() {
     let server = TestServer::start(Manner::Good, None);
-    let arguments = Vec::from_iter("put --rate 500 --total 50 --threads 2 --spin".split(' '));
-    let (result, output) = measured(&server.address.to_string(), &arguments);
-    let parts = result.parts.expect("an open loop");
+    let arguments =
+        Vec::from_iter("put --rate 500 --total 50 --threads 2 --spin --verbose".split(' '));
+    let (mut result, output) = measured(&server.address.to_string(), &arguments);
+    let parts = result.parts.as_ref().expect("an open loop");
     assert_eq!((parts.lateness.count(), parts.service.count()), (50, 50));
-    assert!(String::from_utf8_lossy(&output.stdout).contains("service time"));
+    assert!(
+        String::from_utf8_lossy(&output.stdout).contains("service time"),
+        "{output:?}"
+    );
+    // On a busy machine, causes and warnings take the table's room in the summary.
+    (result.tail, result.host) = (None, None);
+    let summary = runs::report(&[result]).to_summary();
+    assert!(summary.contains("service time"), "{summary}");
 }
 
 /// Goal: an open loop sends what its rate says, and a ramp ends with a knee.
