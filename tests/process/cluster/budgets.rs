@@ -36,8 +36,11 @@ fn grow(group: &Group) -> bool {
     )
 }
 
+/// Returns the findings, without the advice on slow requests. That depends on the machine, and may name the same flags.
 fn explain(group: &Group, member: usize) -> String {
-    group.ctl(member, "explain").unwrap_or_else(|text| text)
+    let mut text = group.ctl(member, "explain").unwrap_or_else(|text| text);
+    text.truncate(text.find("\nSlowest ").unwrap_or(text.len()));
+    text
 }
 
 /// Evaluates the expression of etcd's alert `etcdDatabaseQuotaLowSpace`.

@@ -30,16 +30,14 @@ fn a_paused_leader_is_named() {
             let rows = reports[0]["latency"][table].as_array();
             rows.is_some_and(|rows| rows.iter().any(|row| row["text"] == *expected))
         };
-        (names_it("slowest") && names_it("stalls"))
+        // A member that waited for a CPU meanwhile may have missed the election.
+        let has_noticed = |member| {
+            let page = group.page(member, "/debug/stalls");
+            assert!(!page.contains("secret"), "{page}");
+            page.contains("\"election\"") || page.contains("\"pause\"")
+        };
+        ((0..3).all(has_noticed) && names_it("slowest") && names_it("stalls"))
             .then_some(())
             .ok_or(text)
     });
-    for member in 0..3 {
-        let page = group.page(member, "/debug/stalls");
-        assert!(
-            page.contains("\"election\"") || page.contains("\"pause\""),
-            "{page}"
-        );
-        assert!(!page.contains("secret"), "{page}");
-    }
 }

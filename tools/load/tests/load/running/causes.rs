@@ -10,11 +10,29 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::{Cluster, contains};
 
-/// Long enough to outweigh the stalls of a busy machine.
+/// First pause. It outweighs the usual stalls of a busy machine.
 const PAUSE: Duration = Duration::from_secs(1);
+const GENERATOR: &str = "a pause of the generator or its machine";
+
+/// Returns a run whose result, text and chart each have a long spike with each of these causes.
+#[track_caller]
+fn with_spikes(cluster: &Cluster, causes: [&str; 2]) -> RunResult {
+    let has_all = |run: &RunResult| causes.iter().all(|cause| has_spike(run, cause));
+    let mut run = with_pauses(cluster, PAUSE);
+    // A pause of the whole machine may take the blame, or fail the read of the recording.
+    if !has_all(&run) {
+        run = with_pauses(cluster, 5 * PAUSE);
+    }
+    assert!(has_all(&run), "{:?}", run.tail);
+    for cause in causes {
+        contains(&cluster.read("out/summary.txt"), cause);
+        contains(&cluster.read("out/report.html"), &format!(">{cause}: "));
+    }
+    run
+}
 
 /// Pauses first the member and then the generator during a load, and returns the result.
-fn with_pauses(cluster: &Cluster) -> RunResult {
+fn with_pauses(cluster: &Cluster, length: Duration) -> RunResult {
     let mut load = cluster.load("get --serializable --keys 1 --rate 200 --warm-up 0s --duration 10m --timeout 60s --out out");
     let start = Instant::now();
     let mut child = load
@@ -39,7 +57,7 @@ fn with_pauses(cluster: &Cluster) -> RunResult {
         child.id(),
     ] {
         send(pid, Signal::STOP);
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(length);
         send(pid, Signal::CONT);
         // Earlier lines may wait in the pipe.
         let resumed = start.elapsed().as_secs();
@@ -53,25 +71,19 @@ fn with_pauses(cluster: &Cluster) -> RunResult {
         .remove(0)
 }
 
-/// Checks that result, text and chart each have a long spike with this cause.
-#[track_caller]
-fn check_spike(cluster: &Cluster, run: &RunResult, cause: &str) {
+fn has_spike(run: &RunResult, cause: &str) -> bool {
     let spikes = &run.tail.as_ref().expect("causes").spikes;
     let mut long = spikes
         .iter()
         .filter(|spike| Duration::from_nanos(spike.latency_ns) > PAUSE / 2);
-    assert!(long.any(|spike| spike.reason.text == cause), "{spikes:?}");
-    contains(&cluster.read("out/summary.txt"), cause);
-    contains(&cluster.read("out/report.html"), &format!(">{cause}: "));
+    long.any(|spike| spike.reason.text == cause)
 }
 
 /// Goal: a pause of the member and one of the generator are told apart, also with TLS and passwords.
 #[test]
 fn pauses_with_kontiki() {
     let cluster = Cluster::start_secure(1);
-    let run = with_pauses(&cluster);
-    check_spike(&cluster, &run, "a pause of m1");
-    check_spike(&cluster, &run, "a pause of the generator or its machine");
+    with_spikes(&cluster, ["a pause of m1", GENERATOR]);
     contains(
         &cluster.read("out/summary.txt"),
         " slowest gets waited for ",
@@ -82,9 +94,7 @@ fn pauses_with_kontiki() {
 #[test]
 fn pauses_with_etcd() {
     let cluster = Cluster::start_program(&etcd_program(), 1, false, &[]);
-    let run = with_pauses(&cluster);
-    check_spike(&cluster, &run, "an unknown cause");
-    check_spike(&cluster, &run, "a pause of the generator or its machine");
+    let run = with_spikes(&cluster, ["an unknown cause", GENERATOR]);
     contains(
         &cluster.read("out/summary.txt"),
         "the generator stood still for ",
