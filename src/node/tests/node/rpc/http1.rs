@@ -135,6 +135,38 @@ fn with_core(test: impl AsyncFnOnce(Core)) {
     run(async { test(Core::start(EdgeConfig::default(), healthy)).await });
 }
 
+/// Goal: a recording is refused while more than half of the connections' buffers are in use, and only then.
+#[test]
+fn recordings_need_free_buffers() {
+    const STALLS: &str = "GET /debug/stalls HTTP/1.1\r\nHost: h\r\n\r\n";
+    // The preface of HTTP/2, empty settings, and the header of a frame of 16 KiB.
+    const BEGIN: &[u8] =
+        b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0\0\x40\0\x01\x04\0\0\0\x01";
+    run(async {
+        let config = EdgeConfig {
+            held_bytes_max: 16 << 20,
+            ..EdgeConfig::default()
+        };
+        let core = Core::start(config, healthy);
+        // Their incomplete frames hold about 6 of the 8 MiB for buffers.
+        let mut holders = Vec::from_iter((0..300).map(|_| core.connect(1 << 16)));
+        for (stream, _) in &mut holders {
+            stream.write_all(BEGIN).await.unwrap();
+            stream.write_all(&[0; 16_000]).await.unwrap();
+        }
+        settle().await;
+        let mut client = Client::connect(&core);
+        let page = client.ask(STALLS).await;
+        assert!(page.head.starts_with("HTTP/1.1 503 "), "{page:?}");
+        client.is_kept().await;
+
+        drop(holders);
+        settle().await;
+        let page = client.ask(STALLS).await;
+        assert!(page.head.starts_with("HTTP/1.1 200 "), "{page:?}");
+    });
+}
+
 /// Goal: pages say what etcd's say, one after the other on one connection.
 #[test]
 fn pages() {
