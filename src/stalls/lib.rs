@@ -1,9 +1,10 @@
 //! Why a request was slow. Internal to Kontiki, without a stable interface.
 //!
 //! Each member records its own waits, and knows nothing of its peers' reasons. A reader puts the recordings on one
-//! timeline, and follows a request from member to member until it finds a cause. Does no I/O, and reads no clock.
+//! timeline, and follows a request from member to member until it finds a cause. Opens no file, and reads no clock.
 //!
 //! ```text
+//! account     a thread's time with and without a CPU
 //! cause       the causes, with their texts and remedies
 //! recording   the document that a member serves
 //! retention   what a member keeps, in bounded memory
@@ -12,6 +13,7 @@
 //! summary     the slowest percent by cause
 //! ```
 
+mod account;
 mod blame;
 mod cause;
 mod recording;
@@ -21,6 +23,7 @@ mod summary;
 mod tests;
 mod timeline;
 
+pub use account::{Account, read_cpu_wait};
 pub use blame::{Blame, Request, dominant};
 pub use cause::Cause;
 pub use recording::{

@@ -16,6 +16,8 @@ pub const PATH: &str = "/debug/stalls";
 pub const SECONDS_MAX: usize = 600;
 
 pub(crate) const SECOND_US: i64 = 1_000_000;
+/// Small requests that compare a member's clock with the reader's.
+const CLOCK_PROBES: usize = 4;
 
 /// Each list is ordered from old to new, to the second.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -124,8 +126,18 @@ pub struct Stages {
 }
 
 impl Recording {
+    /// Returns the last `seconds` with the best of several offsets. `get` returns the document at a path, with its offset.
+    pub fn fetch(seconds: u64, get: impl Fn(&str) -> Option<(Self, i64)>) -> Option<(Self, i64)> {
+        let (recording, offset_us) = get(&format!("{PATH}?seconds={seconds}"))?;
+        let probes = (0..CLOCK_PROBES).map_while(|_| get(&format!("{PATH}?seconds=0")));
+        // A gateway may lead to another member each time.
+        let own = probes.filter(|(probe, _)| probe.id == recording.id);
+        let offset_us = own.map(|probe| probe.1).fold(offset_us, i64::min);
+        Some((recording, offset_us))
+    }
+
     /// Returns the time to add to the member's times to get the reader's, if the document arrived at `received_us`. It is
-    /// too large by the time of the transfer, so take the lowest of a few documents with `seconds=0`.
+    /// too large by the time of the transfer.
     #[must_use]
     pub fn offset_us(&self, received_us: i64) -> i64 {
         received_us.saturating_sub(self.now_us)

@@ -3,10 +3,7 @@
 use kontiki_etcd::api::pb::etcdserverpb::MemberListRequest;
 use kontiki_node::client::{Client, in_parallel, now};
 use kontiki_node::io::stalls::micros;
-use kontiki_stalls::{Id, PATH, Recording, Timeline};
-
-/// Small requests that compare a member's clock with this one.
-const CLOCK_PROBES: usize = 4;
+use kontiki_stalls::{Id, Recording, Timeline};
 
 /// Recordings on the clock of this process.
 pub(crate) struct Recordings {
@@ -68,19 +65,11 @@ impl Recordings {
 
 /// Returns a member's recording with the offset of its clock.
 fn fetch(member: &Client, seconds: usize) -> Option<(Recording, i64)> {
-    let get = |seconds| {
-        let (_, body) = member.page(&format!("{PATH}?seconds={seconds}")).ok()?;
+    Recording::fetch(seconds as u64, |path| {
+        let (_, body) = member.page(path).ok()?;
         let received_us = micros(now());
         let recording: Recording = serde_json::from_str(&body).ok()?;
         let offset_us = recording.offset_us(received_us);
         Some((recording, offset_us))
-    };
-    let (recording, offset_us) = get(seconds)?;
-    let probes = (0..CLOCK_PROBES).map_while(|_| get(0));
-    // A gateway may lead to another member each time.
-    let own = probes.filter(|(probe, _)| probe.id == recording.id);
-    let offset_us = own
-        .map(|(_, offset_us)| offset_us)
-        .fold(offset_us, i64::min);
-    Some((recording, offset_us))
+    })
 }

@@ -5,12 +5,12 @@
 //! The kernel's account of the thread then tells a pause from a wait for a CPU, and both from long work.
 
 use std::fs::File;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_engine::base::Instant;
-use kontiki_stalls::{Cause, Stall};
+use kontiki_stalls::{Account, Cause, Stall, read_cpu_wait};
 
 use super::clock::thread_cpu_time;
 use super::stalls::{self, Report, STALL_MIN};
@@ -26,23 +26,6 @@ const BUSY_MAX: u64 = 100_000_000;
 /// The account is read again after this time and this many slices, so that little else is mixed with a stall.
 const ACCOUNT_AGE: u64 = 20_000_000;
 const ACCOUNT_SLICES: u32 = 64;
-
-/// The kernel's account of a thread, in nanoseconds.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Account {
-    ran: u64,
-    /// Ready to run, without a CPU.
-    waited: u64,
-}
-
-/// Returns a thread's time without a CPU from its file `schedstat`. The read waits for no device.
-pub(super) fn read_cpu_wait(schedstat: &File) -> Option<u64> {
-    let mut bytes = [0; 64];
-    let length = schedstat.read_at(&mut bytes, 0).ok()?;
-    // Nanoseconds on a CPU as of the last tick, nanoseconds waiting for a CPU, times scheduled.
-    let mut fields = str::from_utf8(&bytes[..length]).ok()?.split(' ');
-    fields.nth(1)?.parse().ok()
-}
 
 /// Surroundings of [`Pauses`].
 pub(super) trait Thread {
@@ -67,8 +50,9 @@ impl CoreThread {
 impl Thread for CoreThread {
     fn account(&mut self) -> Account {
         Account {
-            ran: thread_cpu_time().as_nanos() as u64,
-            waited: self.schedstat.as_ref().and_then(read_cpu_wait).unwrap_or(0),
+            ran_ns: thread_cpu_time().as_nanos() as u64,
+            waited_ns: read_cpu_wait(|bytes| self.schedstat.as_ref()?.read_at(bytes, 0).ok())
+                .unwrap_or(0),
         }
     }
 
@@ -113,7 +97,7 @@ impl<T: Thread> Pauses<T> {
         self.slice_count += 1;
         if length >= STALL {
             let (slices, used) = (self.slices, self.take_account(end));
-            let cause = match slices.saturating_sub(used.ran) < length / 2 {
+            let cause = match slices.saturating_sub(used.ran_ns) < length / 2 {
                 true => Cause::LongTurn,
                 false => absence(used, length),
             };
@@ -161,18 +145,14 @@ impl<T: Thread> Pauses<T> {
     /// Returns the change of the account since the last call.
     #[cold]
     fn take_account(&mut self, now: Instant) -> Account {
-        let before = std::mem::replace(&mut self.account, self.thread.account());
         (self.account_at, self.slice_count, self.slices) = (now, 0, 0);
-        Account {
-            ran: self.account.ran.saturating_sub(before.ran),
-            waited: self.account.waited.saturating_sub(before.waited),
-        }
+        self.account.advance(self.thread.account())
     }
 }
 
 /// Returns the reason why a core has not run for this long.
 fn absence(used: Account, length: u64) -> Cause {
-    match used.waited >= length / 3 * 2 {
+    match used.waited_ns >= length / 3 * 2 {
         true => Cause::Cpu,
         false => Cause::Pause,
     }
@@ -226,7 +206,7 @@ mod tests {
         fn work(&mut self, length: u64, ran: u64) {
             let begin = self.thread.now;
             self.thread.now.0 += length;
-            self.thread.account.ran += ran;
+            self.thread.account.ran_ns += ran;
             self.slice(begin, self.thread.now);
         }
 
@@ -267,9 +247,9 @@ mod tests {
         for (waited, cause) in [(3 * MS, Cause::Pause), (49 * MS, Cause::Cpu)] {
             let mut core = Pauses::serving(MS);
             let end = Instant(core.thread.now.0 + 50 * MS);
-            core.thread.account.waited += waited;
+            core.thread.account.waited_ns += waited;
             core.sleep(|_| end);
-            core.thread.account.waited += waited;
+            core.thread.account.waited_ns += waited;
             core.work(50 * MS, MS);
             assert_eq!(core.thread.stalls, [(cause, 50); 2]);
         }

@@ -9,16 +9,17 @@
 
 use std::fmt;
 use std::fs::File;
+use std::io::Read as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{JoinHandle, park_timeout};
 use std::time::Duration;
 
 use kontiki_engine::base::limits::CORE_STUCK;
+use kontiki_stalls::read_cpu_wait;
 
 use super::clock::Clock;
 use super::fatal::fatal;
-use super::pauses::read_cpu_wait;
 use super::stats::CoreStats;
 
 /// Pause between two looks.
@@ -135,7 +136,7 @@ impl Watched {
 fn cpu_wait(stats: &CoreStats) -> Option<Duration> {
     let thread = stats.thread()?;
     let path = format!("/proc/self/task/{}/schedstat", thread.as_raw_nonzero());
-    read_cpu_wait(&File::open(path).ok()?).map(Duration::from_nanos)
+    read_cpu_wait(|bytes| File::open(path).ok()?.read(bytes).ok()).map(Duration::from_nanos)
 }
 
 /// Freezes of one core since the last report.

@@ -8,7 +8,7 @@ use std::fs::File;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 
-use kontiki_stalls::Cause;
+use kontiki_stalls::{Account, Cause, read_cpu_wait};
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::result::Host;
@@ -25,14 +25,6 @@ pub(crate) struct Stall {
     pub(crate) span_ns: Range<u64>,
 }
 
-/// The kernel's account of a thread.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Account {
-    ran_ns: u64,
-    /// Ready to run, without a CPU.
-    waited_ns: u64,
-}
-
 /// Source of the calling thread's [`Account`]. If the kernel has no such file, waits for a CPU count as pauses.
 pub(crate) struct Schedstat(Option<File>);
 
@@ -42,21 +34,10 @@ impl Schedstat {
     }
 
     pub(crate) fn read(&self) -> Account {
-        let waited_ns = self.0.as_ref().and_then(|file| {
-            let mut bytes = [0; 64];
-            let length = file.read_at(&mut bytes, 0).ok()?;
-            str::from_utf8(&bytes[..length])
-                .ok()?
-                .split(' ')
-                .nth(1)?
-                .parse()
-                .ok()
-        });
-        // The run time in the file lags by up to a tick.
         let ran = clock_gettime(ClockId::ThreadCPUTime);
         Account {
             ran_ns: (ran.tv_sec * 1_000_000_000 + ran.tv_nsec) as u64,
-            waited_ns: waited_ns.unwrap_or(0),
+            waited_ns: read_cpu_wait(|bytes| self.0.as_ref()?.read_at(bytes, 0).ok()).unwrap_or(0),
         }
     }
 }
@@ -88,14 +69,13 @@ impl Stalls {
         if now_ns - self.account_at_ns < STALL_NS_MIN {
             return;
         }
-        let before = std::mem::replace(&mut self.account, read());
+        let Account { ran_ns, waited_ns } = self.account.advance(read());
         self.account_at_ns = now_ns;
         let span_ns = deadline_ns.max(from_ns)..now_ns;
         if now_ns < span_ns.start + STALL_NS_MIN {
             return;
         }
-        let ran_ns = self.account.ran_ns.saturating_sub(before.ran_ns);
-        let waited_ns = self.account.waited_ns.saturating_sub(before.waited_ns);
+        // Unlike in a member, a turn includes both the wait and the work, so one rule covers all three causes.
         let (cause, total) = if ran_ns + waited_ns < (now_ns - deadline_ns) / 2 {
             (Cause::Pause, &mut self.host.pauses)
         } else if waited_ns > ran_ns {

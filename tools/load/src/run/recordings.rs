@@ -1,6 +1,6 @@
 //! Reads of the stalls that a member of Kontiki has recorded. Its clock is matched by age, never by wall time.
 
-use kontiki_stalls::{Id, PATH, Recording};
+use kontiki_stalls::{Id, Recording};
 
 use super::calls::SECOND_NS;
 use super::target::Reached;
@@ -9,8 +9,6 @@ use crate::wire::read_page;
 
 /// Time between two reads. A restart of the member loses at most this, and clocks drift little within it.
 const INTERVAL_NS: u64 = 15 * SECOND_NS;
-/// Small requests that compare the member's clock with that of the run.
-const CLOCK_PROBES: usize = 4;
 
 #[derive(Default)]
 pub(super) struct Recordings {
@@ -38,27 +36,17 @@ impl Recordings {
             return;
         }
         self.tried_ns = now_ns;
-        let read = |seconds: u64| {
-            let page = read_page(
-                &member.endpoint,
-                &plan.spec.access,
-                &format!("{PATH}?seconds={seconds}"),
-            )
-            .ok()?;
+        let read = |path: &str| {
+            let page = read_page(&member.endpoint, &plan.spec.access, path).ok()?;
             let received_us = (plan.now_ns() / 1_000) as i64;
             let recording: Recording = serde_json::from_str(&page).ok()?;
             let offset_us = recording.offset_us(received_us);
             (recording.id == Id(member.id())).then_some((recording, offset_us))
         };
         // The overlap covers the time of this request.
-        if let Some((recording, offset_us)) =
-            read(now_ns.saturating_sub(self.read_ns) / SECOND_NS + 3)
-        {
-            let probes = (0..CLOCK_PROBES).map_while(|_| read(0));
-            self.all.push((
-                recording,
-                probes.map(|probe| probe.1).fold(offset_us, i64::min),
-            ));
+        let seconds = now_ns.saturating_sub(self.read_ns) / SECOND_NS + 3;
+        if let Some(found) = Recording::fetch(seconds, read) {
+            self.all.push(found);
             self.read_ns = now_ns;
         }
     }
