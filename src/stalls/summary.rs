@@ -24,6 +24,8 @@ pub struct Summary {
     pub slowest: Vec<Share>,
     /// Sentences about the largest share, with the remedy.
     pub advice: Option<String>,
+    /// Result of [`Timeline::incidents`].
+    pub stalls: Vec<Incident>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -50,7 +52,7 @@ pub struct Incident {
 
 impl Timeline {
     #[must_use]
-    pub fn summary(&self) -> Summary {
+    pub fn summary(&self, now_us: i64) -> Summary {
         let (mut calls, mut kept) = (0_u64, Vec::new());
         for (id, member) in &self.members {
             calls = calls.saturating_add(member.call_count);
@@ -76,16 +78,18 @@ impl Timeline {
         };
         let mut slowest: Vec<_> = groups.into_iter().map(share).collect();
         slowest.sort_by(|first, second| second.percent.total_cmp(&first.percent));
-        let advice = self.advice(&slowest);
+        let stalls = self.incidents(now_us);
+        let advice = Timeline::advice(&slowest, &stalls);
         Summary {
             calls,
             slow_calls: taken,
             slowest,
             advice,
+            stalls,
         }
     }
 
-    fn advice(&self, slowest: &[Share]) -> Option<String> {
+    fn advice(slowest: &[Share], stalls: &[Incident]) -> Option<String> {
         let Share {
             cause,
             text,
@@ -96,7 +100,7 @@ impl Timeline {
             "{percent:.0} % of the slowest requests waited for {text}. {}",
             cause.remedy()
         );
-        let unseen = self.incidents(0).into_iter().find(|stall| {
+        let unseen = stalls.iter().find(|stall| {
             stall.cause.stops_core()
                 && slowest
                     .iter()

@@ -239,7 +239,7 @@ fn queue_behind_a_missing_leader() {
     };
     let cause = |members| {
         timeline(members, &[], &[call(1, 900, queued)])
-            .summary()
+            .summary(0)
             .slowest[0]
             .cause
     };
@@ -254,7 +254,7 @@ fn pause_without_calls() {
         &[(3, Pause, 0, 0, 600)],
         &[call(1, 700, executing(8))],
     )
-    .summary();
+    .summary(0);
     let advice = summary.advice.expect("a slow call");
     assert!(advice.starts_with("Any clients of m3 waited up to 600 ms for a pause of m3"));
 }
@@ -278,7 +278,7 @@ fn summarises() {
         call(900, 800, executing(3)),
     ];
     let all = timeline(&[1, 2, 3], &rows, &calls);
-    let summary = all.summary();
+    let summary = all.summary(1_000_000);
     let shares = summary
         .slowest
         .iter()
@@ -287,8 +287,8 @@ fn summarises() {
         Vec::from_iter(shares),
         [(Pause, 70.0, 101.0), (Memory, 30.0, 41.0)]
     );
-    let incidents = all.incidents(1_000_000);
-    let listed = incidents
+    let listed = summary
+        .stalls
         .iter()
         .map(|stall| (&*stall.text, stall.age_seconds));
     assert_eq!(
@@ -296,7 +296,7 @@ fn summarises() {
         [("the disk of m2", 0.5), ("a pause of m1", 0.9)]
     );
     let advice = timeline(&[3], &rows, &calls)
-        .summary()
+        .summary(0)
         .advice
         .expect("slow calls");
     assert!(advice.starts_with("70 % of the slowest requests waited for a response of 1. Check"));
@@ -390,7 +390,7 @@ fn any_numbers() {
             timeline.add(recording, offset_us);
         }
         let percent: f64 = timeline
-            .summary()
+            .summary(0)
             .slowest
             .iter()
             .map(|share| share.percent)

@@ -213,8 +213,8 @@ async function history(t) {
       frozen.process.kill("SIGCONT");
       await put;
     }
-    const { summary, stalls } = (await state("?history")).history ?? {};
-    assert.match(JSON.stringify(stalls), /a pause of <i>1/);
+    const { summary } = (await state("?history")).history ?? {};
+    assert.match(JSON.stringify(summary?.stalls), /a pause of <i>1/);
     assert(summary.advice);
   });
   // From here on, only the history has writes.

@@ -157,7 +157,7 @@ fn history(facts: &Facts, metrics: &Metrics) -> Value {
     for member in &facts.members {
         timeline.set_name(Id(member.id), &member.name);
     }
-    json!({"samples": samples, "summary": timeline.summary(), "stalls": timeline.incidents(now_us)})
+    json!({"samples": samples, "summary": timeline.summary(now_us)})
 }
 
 /// Returns the table and the conclusion of `kontiki tune` for this member alone.

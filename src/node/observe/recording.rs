@@ -80,11 +80,15 @@ impl Metrics {
 
     /// Must not run on a core.
     pub(super) fn last_second(&self) -> Option<Second> {
-        self.collect().retained.last_second().cloned()
+        self.kept().retained.last_second().cloned()
+    }
+
+    fn kept(&self) -> MutexGuard<'_, Kept> {
+        self.recent.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn collect(&self) -> MutexGuard<'_, Kept> {
-        let mut kept = self.recent.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.kept();
         for report in stalls::take() {
             match report {
                 Report::Stall(stall) => kept.retained.add_stall(stall),

@@ -11,7 +11,7 @@ use kontiki_etcd::api::pb::etcdserverpb::{Member, MemberListRequest, StatusReque
 use kontiki_node::client::{Client, ClientError, in_parallel, shown};
 use kontiki_node::observe::advice::findings::{Facts, Finding, finding};
 use kontiki_node::observe::advice::metrics::Metrics;
-use kontiki_stalls::{Incident, SECONDS_MAX, Summary};
+use kontiki_stalls::{SECONDS_MAX, Summary};
 use serde_json::{Value, json};
 
 use super::endpoint::read_with_majority;
@@ -41,7 +41,6 @@ struct Latency {
     seconds: i64,
     #[serde(flatten)]
     summary: Summary,
-    stalls: Vec<Incident>,
     unrecorded_members: Vec<String>,
     lacks_member_list: bool,
 }
@@ -139,8 +138,7 @@ impl Latency {
     fn of(recordings: Recordings) -> Latency {
         Latency {
             seconds: recordings.seconds,
-            summary: recordings.timeline.summary(),
-            stalls: recordings.timeline.incidents(recordings.now_us),
+            summary: recordings.timeline.summary(recordings.now_us),
             unrecorded_members: recordings.missing,
             lacks_member_list: recordings.lacks_member_list,
         }
@@ -162,13 +160,13 @@ impl Latency {
             }
             text += &format!("{}\n", shown(advice));
         }
-        if !self.stalls.is_empty() {
+        if !self.summary.stalls.is_empty() {
             text += &format!(
                 "\nLongest stalls in the last {seconds} s, whether or not they delayed a request:\n"
             );
             text += "    age     longest  waited for\n";
         }
-        for stall in self.stalls.iter().take(ROWS_MAX) {
+        for stall in self.summary.stalls.iter().take(ROWS_MAX) {
             let (age, longest_ms) = (stall.age_seconds, stall.longest_ms);
             text += &format!(
                 "  {age:3.0} s  {longest_ms:7.1} ms  {}\n",

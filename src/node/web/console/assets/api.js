@@ -32,7 +32,12 @@
  *
  * @typedef {object} History The member's last ten minutes.
  * @property {Sample[]} samples
- * @property {{calls: number, slowest: (Wait & {percent: number})[], advice: string | null}} summary
+ * @property {Summary} summary
+ *
+ * @typedef {object} Summary
+ * @property {number} calls
+ * @property {(Wait & {percent: number})[]} slowest
+ * @property {string | null} advice
  * @property {(Wait & {age_seconds: number})[]} stalls
  *
  * @typedef {object} Member

@@ -10,7 +10,7 @@ const ROWS_MAX = 5;
 /** @param {State} state */
 export function stallCards(state) {
   if (!state.history) return [];
-  const { summary, stalls } = state.history;
+  const { summary } = state.history;
   const member = memberName(state, state.id);
   return [
     card(
@@ -23,7 +23,7 @@ export function stallCards(state) {
     card(
       "Longest stalls",
       `at ${member}, whether or not they delayed a request`,
-      waits(stalls, "#Ended", (stall) => ago(stall.age_seconds)),
+      waits(summary.stalls, "#Ended", (stall) => ago(stall.age_seconds)),
     ),
   ];
 }
