@@ -17,6 +17,7 @@ use kontiki_node::observe::advice::conclusion::{Conclusion, Present};
 use kontiki_node::observe::advice::metrics::Metrics;
 use kontiki_node::observe::advice::timeouts::Delays;
 
+use crate::connect::endpoints::check_one_cluster;
 use crate::connect::flags::{Flags, Format};
 use crate::ctl::timeouts;
 use crate::terminal::failure::Failure;
@@ -69,6 +70,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
             .iter()
             .any(|(endpoint, _)| endpoint == member.endpoint())
     });
+    check_one_cluster(&mut members)?;
     let delays = read_delays(&pages)?;
     let stalls = stalls::limiting(&mut members, &pages, &delays);
     let advice = delays.advice();

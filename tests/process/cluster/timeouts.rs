@@ -154,3 +154,16 @@ fn priority_and_advice() {
         "{output}"
     );
 }
+
+/// Goal: `tune` does not merge the metrics of two clusters.
+#[test]
+fn tune_needs_one_cluster() {
+    let mut groups = ["ours", "theirs"].map(|name| Group::prepare(name, 1, &[]));
+    groups.iter_mut().for_each(Group::start_missing);
+    let [mut ours, theirs] = groups;
+    ours.options.push(theirs.options[0].clone());
+    ours.servers.push(None);
+    let line = "tune --dial-timeout=60s --command-timeout=60s";
+    let errors = ours.command(line).unwrap_err();
+    assert!(errors.contains("belong to different clusters"), "{errors}");
+}

@@ -2,11 +2,10 @@
 //!
 //! Certificates are read again. A password or a token comes from the command line, so its rejection ends the follower.
 
-use std::collections::BTreeMap;
-
 use kontiki_engine::keyspace::auth::AuthError;
-use kontiki_node::client::{Client, in_parallel};
+use kontiki_node::client::Client;
 
+use crate::connect::endpoints;
 use crate::terminal::failure::{Failure, Outcome};
 
 /// Errors that say that the source does not accept the follower's credentials.
@@ -52,25 +51,11 @@ impl Source {
         renewed.is_ok()
     }
 
-    /// Fails if two endpoints that respond in time belong to different clusters.
     pub(super) fn check_one_cluster(&self) -> Outcome {
         if self.client.endpoint_count() == 1 {
             return Ok(());
         }
-        let found = in_parallel(&mut self.client.fork().split(false)?, |one| {
-            Some((one.identify().ok()?, one.endpoint().to_owned()))
-        });
-        let clusters = BTreeMap::from_iter(found.into_iter().flatten());
-        if clusters.len() <= 1 {
-            return Ok(());
-        }
-        let texts = clusters
-            .iter()
-            .map(|(cluster, name)| format!("{name} to {cluster:x}"));
-        Err(Failure::error(format!(
-            "the endpoints belong to different clusters ({}): correct --endpoints",
-            Vec::from_iter(texts).join(", ")
-        )))
+        endpoints::check_one_cluster(&mut self.client.fork().split(false)?)
     }
 
     /// Returns whether neither a retry nor a new login cures this error.
