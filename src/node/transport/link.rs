@@ -37,6 +37,8 @@ use crate::io::executor::{Queue, spawn_local, timeout, yield_if_needed};
 const OFFLOAD_BYTES_MIN: usize = 128 << 10;
 /// Most received bytes that are copied out of the buffer, so that the buffer is used again.
 const COPIED_OUT_BYTES_MAX: usize = PEER_RECEIVE_BUFFER_BYTES / 8;
+/// Room for frames whose length is not known yet.
+const READ_AHEAD_BYTES: usize = PEER_RECEIVE_BUFFER_BYTES / 2;
 
 /// Encoded bytes that a prompt connection holds for the kernel; soft by one frame. A heartbeat cannot overtake them.
 const PROMPT_UNSENT_BYTES_MAX: usize = PEER_PROMPT_QUEUED_BYTES_MAX / 8;
@@ -530,8 +532,8 @@ impl Link {
             0 => 0,
             there => begun.unwrap_or(FRAME_HEADER_BYTES) - there,
         };
-        // At most the longest frame, whose header was checked; usually no more than is there.
-        buffer.reserve(missing_bytes.max(PEER_RECEIVE_BUFFER_BYTES / 2));
+        // At most the longest frame, whose header was checked.
+        make_room(buffer, begun.unwrap_or(READ_AHEAD_BYTES));
         Ok(missing_bytes)
     }
 
@@ -567,6 +569,15 @@ impl Link {
         self.shares.lost.set(false);
         inbox.push(path, event, &self.credit, frame.header.length);
         Ok(())
+    }
+}
+
+/// Makes `buffer` large enough for `size_bytes` in total. `Vec::reserve` would double it, and copy its unused part too.
+fn make_room(buffer: &mut Vec<u8>, size_bytes: usize) {
+    if buffer.capacity() < size_bytes {
+        let mut larger = Vec::with_capacity(size_bytes + READ_AHEAD_BYTES);
+        larger.extend_from_slice(buffer);
+        *buffer = larger;
     }
 }
 
@@ -639,6 +650,25 @@ mod tests {
             link.refill(&mut unsent);
             assert!((1..2 * PROMPT_UNSENT_BYTES_MAX).contains(&unsent.size_bytes()));
         });
+    }
+
+    /// Goal: the buffer moves at most once for a frame, however its bytes arrive, and never for a frame that fits.
+    #[test]
+    fn one_move_per_frame() {
+        let usual = PEER_RECEIVE_BUFFER_BYTES;
+        for (length, expected) in [(usual, 0), (usual + 1, 1), (5 * usual, 1)] {
+            let frame: Vec<u8> = (0..length).map(|n| n as u8).collect();
+            let mut buffer = Vec::with_capacity(usual);
+            let mut moves = 0;
+            for part in frame.chunks(5_000) {
+                let before = buffer.capacity();
+                make_room(&mut buffer, length);
+                buffer.extend_from_slice(part);
+                moves += usize::from(buffer.capacity() != before);
+            }
+            assert_eq!(moves, expected, "{length}");
+            assert!(buffer == frame && buffer.capacity() <= length + READ_AHEAD_BYTES);
+        }
     }
 
     /// Goal: a part of a buffer that was made for a longer frame does not keep that memory.
