@@ -502,7 +502,7 @@ impl Assembler {
             {
                 *received = rest;
                 return self
-                    .finish(prefix, message.to_vec(), size_bytes_max)
+                    .finish(prefix, Bytes::copy_from_slice(message), size_bytes_max)
                     .map(Some);
             }
         }
@@ -522,19 +522,13 @@ impl Assembler {
         if part.len() < missing {
             return Ok(None);
         }
-        let mut message = std::mem::take(&mut self.partial);
-        message.drain(..FRAME_PREFIX_BYTES);
+        let message = Bytes::from(std::mem::take(&mut self.partial)).slice(FRAME_PREFIX_BYTES..);
         self.finish(prefix, message, size_bytes_max).map(Some)
     }
 
-    fn finish(
-        &self,
-        prefix: Prefix,
-        message: Vec<u8>,
-        size_bytes_max: u64,
-    ) -> Result<Bytes, Status> {
+    fn finish(&self, prefix: Prefix, message: Bytes, size_bytes_max: u64) -> Result<Bytes, Status> {
         if !prefix.is_compressed {
-            return Ok(message.into());
+            return Ok(message);
         }
         if !self.is_gzip {
             return Err(status::COMPRESSED_WITHOUT_ENCODING);
