@@ -15,6 +15,8 @@
 // Further shapes of a cluster:
 //
 //	leader-put, follower-put, leader-get, follower-get   200 calls a second at one member
+//	put@3000, get@3000                                   like paced, with 256 B and at any rate
+//	put-4k                                               200 callers put 4 KiB
 //	get-beside-puts                                      about 200 linearizable gets a second, beside the puts of paced
 //	leader-put8, and so on                               a default shape, over one connection to the leader
 //	lease-get1, and so on                                a default shape, with lease reads; not beside etcd

@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"os/exec"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -24,6 +25,7 @@ const (
 	watchStreams     = 10
 	watchesPerStream = 100
 	leaseSeconds     = 3_600
+	perSecondMax     = 1_000_000
 )
 
 var value = strings.Repeat("v", valueBytes)
@@ -46,6 +48,7 @@ func selectShapes() []shape {
 	known := map[string]shape{
 		"put":        func(c *cluster) { c.measure(load{name: "put", callers: *callers, call: put(valueBytes)}) },
 		"get":        func(c *cluster) { c.measure(load{name: "get", callers: *callers, call: get(*keys)}) },
+		"put-4k":     func(c *cluster) { c.measure(load{name: "put-4k", callers: *callers, call: put(steadyValueBytes)}) },
 		"txn-mixed":  mixedTransactions,
 		"range":      ranges,
 		"watch":      watches,
@@ -74,8 +77,11 @@ func selectShapes() []shape {
 	}
 	var selected []shape
 	for index, name := range names {
+		if load, ok := parsePaced(name); ok {
+			known[name] = func(c *cluster) { c.measure(load) }
+		}
 		if known[name] == nil || slices.Contains(names[:index], name) {
-			fatalf("unknown or repeated shape %q; choose from %v", name, slices.Sorted(maps.Keys(known)))
+			fatalf("unknown or repeated shape %q; choose put@RATE, get@RATE or one of %v", name, slices.Sorted(maps.Keys(known)))
 		}
 		if strings.HasPrefix(name, "lease-") && (*etcd != "" || *secure) {
 			fatalf("%s works only without -etcd and -tls", name)
@@ -83,6 +89,14 @@ func selectShapes() []shape {
 		selected = append(selected, known[name])
 	}
 	return selected
+}
+
+// parsePaced returns the load of a name such as put@3000.
+func parsePaced(name string) (load, bool) {
+	method, rate, _ := strings.Cut(name, "@")
+	call := map[string]operation{"put": put(valueBytes), "get": get(1)}[method]
+	perSecond, err := strconv.Atoi(rate)
+	return load{name: name, clients: 1, perSecond: perSecond, call: call}, call != nil && err == nil && perSecond > 0 && perSecond <= perSecondMax
 }
 
 // atLeader measures a load with all callers on one connection to the leader.
