@@ -41,6 +41,7 @@ type cluster struct {
 	directory string
 	processes []*os.Process
 	clients   []*clientv3.Client
+	counters  *counters
 	report    func(shape string, cost cost)
 	// removed is canceled to kill the members.
 	removed context.Context
@@ -59,6 +60,7 @@ func start(side side, report func(string, cost)) *cluster {
 	c := &cluster{side: side, directory: directory, report: report}
 	c.removed, c.kill = context.WithCancel(context.Background())
 	running.Store(c)
+	c.counters = newCounters(directory)
 
 	var endpoints, listened, peers []string
 	for member := range *members {
@@ -129,7 +131,7 @@ func (c *cluster) launch(name string, command []string) {
 	server := exec.CommandContext(c.removed, command[0], command[1:]...)
 	server.Stdout, server.Stderr = output, output
 	server.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	check(server.Start())
+	c.counters.start(server)
 	c.processes = append(c.processes, server.Process)
 	c.exited.Go(func() {
 		_ = server.Wait()
@@ -218,6 +220,7 @@ func (c *cluster) stop() {
 		_ = client.Close()
 	}
 	c.remove()
+	c.counters.close()
 }
 
 // remove kills the members and deletes their data.

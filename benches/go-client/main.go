@@ -68,6 +68,7 @@ var (
 	allowTmpfs  = flag.Bool("allow-tmpfs", false, "accept a -data-dir in memory, as a stand-in for a disk with power-loss protection")
 	roundTrip   = flag.Duration("round-trip", 0, "round trip to add between members")
 	callsPath   = flag.String("calls", "", "file to which each measurement appends the times of its calls, for benches/timeline.py")
+	countsWith  = flag.String("counts", "", "library built from benches/copies.c; prints counts instead of times, for benches/counts")
 	listed      = flag.Int("listed", 1_000_000, "keys for the lists; 0: no lists")
 )
 
@@ -101,7 +102,11 @@ func main() {
 			cluster.stop()
 		}
 	}
-	results.print(sides)
+	if *countsWith != "" {
+		results.printCounts(sides)
+	} else {
+		results.print(sides)
+	}
 }
 
 // parseFlags validates the command line and returns the sides: kontiki, etcd and the variants.

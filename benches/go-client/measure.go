@@ -34,10 +34,11 @@ type load struct {
 
 const leader, follower = "leader", "follower"
 
-// cost is the result of one measurement. CPU times are per operation.
+// cost is the result of one measurement. CPU times and counts are per operation.
 type cost struct {
 	cpuUs, perSecond, p50Ms, p99Ms, maxMs, generatorUs, residentMiB float64
 	samples                                                         int
+	counts                                                          counts
 }
 
 // measure runs a load for the warm-up, runs it again for the measurement, and reports its cost.
@@ -65,10 +66,12 @@ func (c *cluster) measure(load load) {
 		defer save()
 	}
 
+	countsBefore := c.counters.read()
 	servers, generator, begun := c.cpuTime(), readClock(unix.CLOCK_PROCESS_CPUTIME_ID), time.Now()
 	latencies := run(*duration, call)
 	elapsed := time.Since(begun)
 	servers, generator = c.cpuTime()-servers, readClock(unix.CLOCK_PROCESS_CPUTIME_ID)-generator
+	countsAfter := c.counters.read()
 	if len(latencies) == 0 {
 		fatalf("%s, %s: no operation ran; increase -duration", c.side.name, load.name)
 	}
@@ -79,6 +82,7 @@ func (c *cluster) measure(load load) {
 	operations := float64(len(latencies) * cmp.Or(load.events, 1))
 	c.report(load.name, cost{
 		samples:     len(latencies),
+		counts:      perOperation(countsBefore, countsAfter, operations),
 		cpuUs:       servers.Seconds() * 1e6 / operations,
 		perSecond:   operations / elapsed.Seconds(),
 		p50Ms:       percentileMs(50),

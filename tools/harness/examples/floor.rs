@@ -2,6 +2,7 @@
 //!
 //! `benches/go-client` starts three of them with etcd's flags. `m0` leads. Each connection has a thread that blocks in its
 //! read and also syncs. Nothing is parsed or stored: the size of a request tells its kind, and responses are constants.
+//! It uses no TLS, even if its URLs ask for it.
 
 #![allow(
     clippy::disallowed_methods,
@@ -216,7 +217,7 @@ impl Member {
 fn flag(name: &str) -> String {
     let mut rest = std::env::args().skip_while(|word| word != name);
     let value = rest.nth(1).unwrap_or_else(|| panic!("{name} is missing"));
-    value.replace("http://", "")
+    value.replace("http://", "").replace("https://", "")
 }
 
 /// Connects the leader with each follower.
