@@ -19,6 +19,8 @@ use kontiki_node::tls::ClientFiles;
 use crate::connect::flags::{duration, plain_endpoint};
 use crate::terminal::output::{exit, fail, finish};
 
+pub(crate) const LISTEN_ADDRESS_DEFAULT: &str = "127.0.0.1:23790";
+
 const ENDPOINT_DEFAULT: &str = "127.0.0.1:2379";
 const PATIENCE_RANGE: RangeInclusive<Duration> = Duration::from_millis(50)..=Duration::from_mins(1);
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
@@ -35,7 +37,7 @@ pub(crate) struct Start {
     #[arg(long)]
     endpoints: Vec<String>,
     /// Address for clients
-    #[arg(long, value_name = "HOST:PORT", value_parser = listen_address, default_value = "127.0.0.1:23790")]
+    #[arg(long, value_name = "HOST:PORT", value_parser = listen_address, default_value = LISTEN_ADDRESS_DEFAULT)]
     pub(crate) listen_addr: Url,
     /// Address for /health and /metrics of the gateway
     #[arg(long, value_name = "HOST:PORT", value_parser = listen_address)]

@@ -179,6 +179,14 @@ pub(crate) enum Error {
     )]
     MajorityHasData,
     #[error(
+        "the cluster still serves the gateway on {0}, although this machine reaches no majority, so a new cluster would lose acknowledged writes. Repair the network, and remove `retired` from the hosts that run. To give up those writes, run `systemctl stop kontiki-gateway` on {0}, and repeat the command"
+    )]
+    StillServes(String),
+    #[error(
+        "cannot check whether the cluster still serves the gateway on {0}: {1}\nTo skip this check, take {0} out of `clients` for this run"
+    )]
+    LossUnconfirmed(String, Box<Error>),
+    #[error(
         "{0} has no log to recover from; mount its disk, name another survivor, or use --restore"
     )]
     NoLog(String),

@@ -21,10 +21,20 @@ start_gateway() {
     rm -f $etc/changed
 }
 
-# check_gateway HOST:PORT: calls a member as an application would.
-check_gateway() {
+# call_gateway HOST:PORT TIMEOUT: makes a read that needs a majority, as an application would.
+call_gateway() {
     as_member /usr/bin/kontiki ctl --endpoints "https://$1" --cacert $etc/ca.crt --cert $etc/client.pem --key $etc/client.pem \
-        --command-timeout 20s --local member list >/dev/null || fail "$(journalctl --unit kontiki-gateway --lines 10 --output cat)"
+        --command-timeout "$2" --local member list >/dev/null
+}
+
+# check_gateway HOST:PORT
+check_gateway() {
+    call_gateway "$1" 20s || fail "$(journalctl --unit kontiki-gateway --lines 10 --output cat)"
+}
+
+# find_majority HOST:PORT: the first call may meet an election, or a member that was just cut off.
+find_majority() {
+    if call_gateway "$1" 5s || call_gateway "$1" 5s; then echo majority; fi
 }
 
 remove_gateway() {

@@ -1,7 +1,7 @@
 //! The inventory's `clients`: hosts of applications, which run `kontiki gateway start` as a service.
 //!
 //! Each gateway gets the cluster's id, so it never follows lost hosts that return. Client hosts come after all members,
-//! except after a restore or recovery, which changes that id. A client host never prevents the repair of a cluster.
+//! except after a restore or recovery, which changes that id. Only [`confirm_loss`] lets them prevent a repair.
 
 use clap::Parser as _;
 use kontiki_node::client::in_parallel;
@@ -14,9 +14,10 @@ use super::ssh::quote;
 use super::steps::Deployment;
 use super::survey::State;
 use super::{Arguments, differences, files};
-use crate::gateway::Start;
+use crate::gateway::{LISTEN_ADDRESS_DEFAULT, Start};
 use crate::terminal::failure::error_text;
 use crate::terminal::output::say;
+use crate::terminal::progress;
 
 const FUNCTIONS: &str = include_str!("gateway.sh");
 const UNIT: &str = include_str!("../../../tools/deploy/kontiki-gateway.service");
@@ -56,7 +57,33 @@ pub(super) fn listen_address(inventory: &Inventory, host: &Host) -> Result<Strin
             "listen-addr needs a port, and one of {hosts}, which the members' certificates name"
         )));
     }
-    Ok(url.as_str().rsplit('/').next().unwrap_or_default().into())
+    Ok(without_scheme(url.as_str()).into())
+}
+
+fn without_scheme(url: &str) -> &str {
+    url.rsplit('/').next().unwrap_or_default()
+}
+
+/// Fails if a gateway still reaches a majority, or cannot be asked. Perhaps only this machine is cut off from the cluster.
+pub(super) fn confirm_loss(deployment: &Deployment) -> Result<(), Error> {
+    let confirm = |host: &Host| {
+        let outcome = Client::survey(deployment, host).and_then(|client| client.reaches_majority());
+        match outcome {
+            Ok(true) => Err(Error::StillServes(host.name.clone())),
+            Ok(false) | Err(Error::NoClient(_)) => Ok(()),
+            Err(_) if host.retired => Ok(()),
+            Err(error) => Err(Error::LossUnconfirmed(host.name.clone(), error.into())),
+        }
+    };
+    let chunks = deployment.inventory.clients.chunks(SURVEYS_MAX);
+    progress::show(
+        || "asking the gateways".into(),
+        || {
+            chunks
+                .flat_map(|hosts| in_parallel(hosts, confirm))
+                .collect()
+        },
+    )
 }
 
 /// Prints the step of each client host, and performs it with `--apply`. A failed step stops the run, so that a bad package
@@ -261,6 +288,19 @@ impl<'a> Client<'a> {
     fn cluster(&self) -> Option<u64> {
         let settings = unit_settings(&self.report.text(UNIT_PATH));
         u64::from_str_radix(settings.get(CLUSTER_ID)?, 16).ok()
+    }
+
+    /// Calls the gateway at the address in its unit, since the inventory may have changed.
+    fn reaches_majority(&self) -> Result<bool, Error> {
+        if !self.report.has("active") {
+            return Ok(false);
+        }
+        let settings = unit_settings(&self.report.text(UNIT_PATH));
+        let address = settings
+            .get("listen-addr")
+            .map_or(LISTEN_ADDRESS_DEFAULT, |url| without_scheme(url));
+        let call = format!("{FUNCTIONS}find_majority {}", quote(address));
+        Ok(Report(self.deployment.ssh(self.host).run(&call)?).has("majority"))
     }
 
     /// Returns whether the host needs a step. A plan has no `cluster` while no member serves.

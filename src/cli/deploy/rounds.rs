@@ -112,6 +112,9 @@ pub(super) fn replace_cluster(
         }
         None => Plan::restore(&hosts, deployment.backup.as_ref().and_then(Backup::host))?,
     };
+    if members.is_err() && !plan.steps.is_empty() {
+        gateways::confirm_loss(deployment)?;
+    }
     match (&arguments.recover, plan.steps.is_empty()) {
         (Some(_), true) => say!("A majority serves, so its data stays."),
         (None, true) => say!("An interrupted run has restored this backup. Continuing that run."),

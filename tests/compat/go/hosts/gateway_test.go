@@ -70,6 +70,35 @@ func TestGatewayAfterFailedRuns(t *testing.T) {
 	s.apply()
 }
 
+// TestUnreachableMajority: a cluster that serves a gateway is not replaced, even if the operator takes it for lost.
+func TestUnreachableMajority(t *testing.T) {
+	hosts := bootHosts(t, 4)
+	s, client := newSite(t, hosts[:3]), hosts[3]
+	with := func(keys string) { s.more = "clients: [{name: app, address: " + client.address + ", " + keys + "}]" }
+	with("settings: {listen-addr: 'localhost:2379'}")
+	member.Must(s.try("--apply"))
+	const ctl = "cd /etc/kontiki-gateway; kontiki ctl --endpoints localhost:2379 --cacert ca.crt --cert client.pem --key client.pem "
+	client.await(ctl + "snapshot save /tmp/snapshot.db")
+
+	s.retired = hosts[1:3]
+	hosts[0].cut(s.retired)
+	for _, h := range s.retired {
+		h.cutFromOperator()
+	}
+	client.await(ctl + "put acknowledged yes")
+	// The running gateway still has its old address.
+	with("")
+	s.fails("although this machine reaches no majority", "--recover", "m0")
+	s.fails("although this machine reaches no majority", "--restore", client.root+"/tmp/snapshot.db")
+	with("ssh: " + s.retired[0].address)
+	s.fails("take app out of `clients`", "--recover", "m0")
+	client.await(ctl + "get acknowledged | grep yes")
+
+	with("")
+	client.run("systemctl stop kontiki-gateway")
+	contains(t, s.once("--recover", "m0"), "app: the gateway serves")
+}
+
 // TestOperationsBehindAGateway: a gateway with the last release's package follows a recovery, even an unfinished one. If it
 // has missed a restore, the status says so, and the next deployment updates it.
 func TestOperationsBehindAGateway(t *testing.T) {

@@ -173,6 +173,10 @@ func (h *host) powerOff() {
 // lose powers the host off, and spares ssh its timeouts.
 func (h *host) lose() {
 	h.powerOff()
+	h.cutFromOperator()
+}
+
+func (h *host) cutFromOperator() {
 	run(h.t, "ip", "route", "add", "unreachable", h.address)
 	h.t.Cleanup(func() { run(h.t, "ip", "route", "delete", h.address) })
 }
