@@ -47,6 +47,12 @@ pub(crate) enum Error {
     #[error("the gateway on {0} is not running; --apply starts it")]
     Gateway(String),
     #[error(
+        "a call through the gateway on {0} has failed ({1}); see `journalctl -u kontiki-gateway` there"
+    )]
+    GatewayCall(String, String),
+    #[error("the gateway on {0} is not healthy")]
+    UnhealthyGateway(String),
+    #[error(
         "the gateway on {0} is set to cluster {1:x}, but the members serve cluster {2:x}; remove any cluster-id from its settings, and deploy with --apply"
     )]
     GatewayCluster(String, u64, u64),

@@ -21,15 +21,15 @@ start_gateway() {
     rm -f $etc/changed
 }
 
-# call_gateway HOST:PORT TIMEOUT: makes a read that needs a majority, as an application would.
+# call_gateway HOST:PORT [TIMEOUT]: makes a read that needs a majority, as an application would.
 call_gateway() {
     as_member /usr/bin/kontiki ctl --endpoints "https://$1" --cacert $etc/ca.crt --cert $etc/client.pem --key $etc/client.pem \
-        --command-timeout "$2" --local member list >/dev/null
+        --command-timeout "${2:-20s}" --local member list >/dev/null
 }
 
 # check_gateway HOST:PORT
 check_gateway() {
-    call_gateway "$1" 20s || fail "$(journalctl --unit kontiki-gateway --lines 10 --output cat)"
+    call_gateway "$1" || fail "$(journalctl --unit kontiki-gateway --lines 10 --output cat)"
 }
 
 # find_majority HOST:PORT: the first call may meet an election, or a member that was just cut off.

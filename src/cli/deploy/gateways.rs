@@ -182,7 +182,14 @@ pub(super) fn statuses<'a>(deployment: &'a Deployment) -> Vec<Status<'a>> {
                 Some((set, serving)) if set != serving => {
                     Err(Error::GatewayCluster(name.clone(), set, serving))
                 }
-                _ if client.report.has("active") => client.check(),
+                _ if client.report.has("active") => {
+                    client.call("call_gateway").map_err(|error| match error {
+                        Error::Script(name, _, output) => {
+                            Error::GatewayCall(name, output.replace('\n', " "))
+                        }
+                        error => error,
+                    })
+                }
                 _ => Err(Error::Gateway(name.clone())),
             }
         });
@@ -413,11 +420,16 @@ impl<'a> Client<'a> {
         self.run(&calls.join("\n"))
     }
 
-    /// Makes a call through the gateway, and returns its URL.
+    /// Makes a call through the gateway, and returns its URL. An error has the end of its log, which a rollback would bury.
     fn check(&self) -> Result<String, Error> {
+        self.call("check_gateway")
+    }
+
+    /// Runs a function of `gateway.sh` with the gateway's address, and returns its URL.
+    fn call(&self, function: &str) -> Result<String, Error> {
         let address = listen_address(self.deployment.inventory, self.host)
             .expect("the inventory was checked");
-        self.run(&format!("check_gateway {}", quote(&address)))?;
+        self.run(&format!("{function} {}", quote(&address)))?;
         Ok(format!("https://{address}"))
     }
 

@@ -45,7 +45,8 @@ pub(super) fn run(deployment: &Deployment, format: WriteOut) -> Result<(), Error
     let (inventory, states) = (deployment.inventory, deployment.survey()?);
     let gateways = gateways::statuses(deployment);
     let mut faults = Vec::from_iter(faults_of(inventory, &states).iter().map(Error::to_string));
-    faults.extend(gateways.iter().filter_map(|gateway| gateway.fault.clone()));
+    let failed = gateways.iter().filter(|gateway| gateway.fault.is_some());
+    faults.extend(failed.map(|gateway| Error::UnhealthyGateway(gateway.name.into()).to_string()));
     let rotation = deployment
         .certificates
         .stage
@@ -152,6 +153,9 @@ fn print_services(inventory: &Inventory, states: &[State], gateways: &[gateways:
     for gateway in gateways {
         if let Some(url) = &gateway.url {
             say!("{}: the gateway serves at {url}", gateway.name);
+        }
+        if let Some(fault) = &gateway.fault {
+            say!("{fault}");
         }
     }
 }

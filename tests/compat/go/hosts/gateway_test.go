@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"fmt"
 	"os"
+	"strings"
 	"testing"
 
 	"kontiki/tests/member"
@@ -36,6 +37,13 @@ func TestClientHost(t *testing.T) {
 
 	with("settings: {listen-addr: 'localhost:2379'}")
 	contains(t, member.Must(s.try("--apply")), "listen-addr: (default) -> localhost:2379", "serves at https://localhost:2379")
+	// No gateway listens at the default address.
+	with("")
+	status, _ := s.try("--status", "-w", "json")
+	contains(t, status, `"faults":["the gateway on app is not healthy"]`, `"fault":"a call through the gateway on app has failed`)
+	if strings.Contains(status, "kontiki-gateway.service") {
+		t.Error("the status quotes the journal")
+	}
 	client.run("systemctl stop kontiki-gateway")
 	_, err := s.try("--status")
 	contains(t, fmt.Sprint(err), "the gateway on app is not running")
