@@ -5,6 +5,7 @@
 #   changed    the member was not started since its files changed
 #   prepared   the member waits for its first start; guard.sh permits no other start without data
 #   started    a member has run here, so a missing data directory is a loss
+#   data-since its time is that of the last bootstrap, join or restore
 #   served     incarnation of each data directory that has run here, newest last; guard.sh rejects the older ones.
 #              If a line "only INCARNATION" names the newest, guard.sh rejects unlisted data too
 #
@@ -316,6 +317,7 @@ preflight() {
 
 # Lets the next start use data that has never run here. guard.sh then records it, and is strict again.
 expect_new_data() {
+    touch $data_mark
     [ -e $etc/served ] || return 0
     sed '/^only /d' $etc/served >$etc/served.new
     commit $etc/served
@@ -510,6 +512,6 @@ delete_data() {
 }
 
 delete_marks() {
-    rm -f $etc/first-start.env $etc/ca.crt $etc/changed $etc/prepared $etc/started $etc/served $etc/served.new
+    rm -f $etc/first-start.env $etc/ca.crt $etc/changed $etc/prepared $etc/started $etc/served $etc/served.new $data_mark
     rmdir $etc 2>/dev/null || true
 }

@@ -38,6 +38,7 @@ func TestStatusOfBackups(t *testing.T) {
 
 	// The timer has missed its time in 2020. Neither an update nor the host's time zone hides that.
 	h.run("ln -sf /usr/share/zoneinfo/Asia/Tokyo /etc/localtime; touch --date 2019-06-01 /etc/systemd/system/*.timer" + backups + "/*")
+	h.run("touch --date 2019-01-01 /etc/kontiki/data-since")
 	s.more += "\nsettings: {max-txn-ops: 200}"
 	s.apply()
 	fails("backup on m0 is overdue")
@@ -67,4 +68,25 @@ func TestStatusOfBackups(t *testing.T) {
 	h.run("systemctl start kontiki")
 	h.await("systemctl is-active kontiki-backup | grep -x -e inactive -e failed")
 	contains(t, member.Must(s.try("--status", "-w", "json")), `"healthy":true`, "m0 has 2 snapshots, but keep is 1")
+}
+
+// TestAgeOfSnapshots: neither a snapshot from before a restore nor a truncated snapshot counts as the newest.
+func TestAgeOfSnapshots(t *testing.T) {
+	for name, settings := range map[string]string{"file": "{}", "directory": "{shard-prefixes: a/}"} {
+		t.Run(name, func(t *testing.T) {
+			s := newSite(t, bootHosts(t, 1))
+			h := s.hosts[0]
+			s.more = "backup: {schedule: '2099-01-01', keep: 1}\nsettings: " + settings
+			s.apply()
+			const backUp = "systemctl start kontiki-backup; ls -d /var/lib/kontiki-backups/*.db | tail -1"
+			s.once("--restore", "m0:"+h.run(backUp))
+			contains(t, member.Must(s.try("--status")), "m0: no snapshot yet")
+			h.run("! grep saved /var/lib/kontiki-metrics/backup.prom")
+
+			newest := h.run(backUp)
+			contains(t, member.Must(s.try("--status")), "m0: the newest snapshot is")
+			h.run("truncate --size 0 $(find " + newest + " -name '*.db' | sort | tail -1)")
+			contains(t, member.Must(s.try("--status")), "m0: no snapshot yet")
+		})
+	}
 }
