@@ -37,7 +37,7 @@ pub(super) struct Cluster<'a> {
     inventory: &'a Inventory,
     access: ClientAccess,
     /// Time after which retries end.
-    patience: Duration,
+    pub(super) patience: Duration,
 }
 
 pub(super) fn member_at<'a>(members: &'a [Member], host: &Host) -> Option<&'a Member> {

@@ -337,6 +337,7 @@ prepare() {
     sync $etc
 }
 
+# start [SECONDS]: after that time, the call fails, and systemd keeps trying.
 start() {
     # The unit needs this file, which a reinstalled system lacks. A member with data needs none of its variables.
     touch $etc/first-start.env
@@ -344,7 +345,10 @@ start() {
     systemctl daemon-reload
     systemctl --quiet enable kontiki
     systemctl reset-failed kontiki 2>/dev/null || true
-    systemctl restart kontiki || fail "$(journalctl --unit kontiki --lines 10 --output cat)"
+    timeout --foreground "${1:-0}" systemctl restart kontiki || {
+        [ $? -ne 124 ] || echo "the member has not started within $1 s; if it is only slow, raise --patience" >&2
+        fail "$(journalctl --unit kontiki --lines 10 --output cat)"
+    }
     if [ -e $timer ]; then
         # The alert must also fire if no backup ever succeeds. A full disk must not stop a repair.
         install --directory --owner kontiki $metrics &&

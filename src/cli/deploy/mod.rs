@@ -106,7 +106,7 @@ pub(crate) struct Arguments {
     /// Delete the data of retired hosts; with --remove, that of all hosts, which permits a new cluster. Backups stay.
     #[arg(long)]
     delete_data: bool,
-    /// Time for a member to serve after its start or to catch up, and for the first snapshot of a continuous backup.
+    /// Time for a member to start, to serve or to catch up, and for the first snapshot of a continuous backup.
     #[arg(long, value_name = "SECONDS", default_value_t = 300)]
     patience: u16,
 }
@@ -180,7 +180,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
         deployment.certificates = Certificates::open(&directory)?;
         deployment.certificates.operator()?;
     }
-    deploy(&mut deployment, &arguments, patience)
+    deploy(&mut deployment, &arguments)
 }
 
 /// Opens a file or directory, and excludes other runs from it.
@@ -192,11 +192,7 @@ fn lock(path: &Path) -> Result<File, Error> {
     }
 }
 
-fn deploy(
-    deployment: &mut Deployment,
-    arguments: &Arguments,
-    patience: Duration,
-) -> Result<(), Error> {
+fn deploy(deployment: &mut Deployment, arguments: &Arguments) -> Result<(), Error> {
     if let Some(warning) = checks::voters(deployment.inventory.members().count()) {
         say!("Warning: {warning}.");
     }
@@ -232,7 +228,7 @@ fn deploy(
         .cluster
         .await_write(host.expect("an inventory has a member"))?;
     if !matches!(writes, Writes::BeforeMigration | Writes::CopiedWithoutRoot) {
-        deployment.await_follower(patience)?;
+        deployment.await_follower()?;
     }
     // Last, because a repeated command would now begin again.
     for state in states.iter().filter(|state| !state.host.retired) {

@@ -65,7 +65,7 @@ impl Deployment<'_> {
                 {
                     founding::record(&self.certificates.directory)?;
                 }
-                run("start")
+                self.start(host)
             }
             Step::Promote => self.cluster.promote(host),
             Step::AwaitMember => self.cluster.await_member(host),
@@ -83,6 +83,12 @@ impl Deployment<'_> {
         }
     }
 
+    fn start(&self, host: &Host) -> Result<(), Error> {
+        // Zero would disable the timeout.
+        let seconds = self.cluster.patience.as_secs().max(1);
+        self.ssh(host).run(&format!("start {seconds}")).map(drop)
+    }
+
     /// Restarts a member with new files. If it does not return, puts its previous files back.
     fn update(&self, state: &State) -> Result<(), Error> {
         let (host, ssh) = (state.host, self.ssh(state.host));
@@ -92,7 +98,7 @@ impl Deployment<'_> {
             return Err(self.roll_back(host, cause, state.facts.is_updating));
         }
         let restart = || {
-            ssh.run("start")?;
+            self.start(host)?;
             self.cluster.await_member(host)?;
             // A cluster that is full must still accept a higher quota.
             if matches!(state.health, Health::ReadOnly(_)) {
@@ -197,12 +203,12 @@ impl Deployment<'_> {
     }
 
     /// Waits until the continuous backup, if there is one, follows the cluster and can be restored.
-    pub(super) fn await_follower(&self, patience: Duration) -> Result<(), Error> {
+    pub(super) fn await_follower(&self) -> Result<(), Error> {
         let mut members = self.inventory.members();
         let Some(host) = members.find(|host| self.inventory.follower_on(host).is_some()) else {
             return Ok(());
         };
-        let mut retry = Retry::every(FOLLOWER_PAUSE).until(now() + patience);
+        let mut retry = Retry::every(FOLLOWER_PAUSE).until(now() + self.cluster.patience);
         let status = || format!("waiting for the continuous backup on {}", host.name);
         progress::show(status, || {
             loop {

@@ -199,3 +199,13 @@ func (h *host) addFlag(flag string) {
 	h.run(`sed -i '/^ExecStart=./a\  "` + flag + `" \\' /etc/systemd/system/kontiki.service.d/deploy.conf
 		systemctl daemon-reload; systemctl reset-failed; systemctl restart kontiki`)
 }
+
+// TestPatienceOfAStart: --patience ends the wait for a start that hangs, and the next run continues.
+func TestPatienceOfAStart(t *testing.T) {
+	s := newSite(t, bootHosts(t, 1))
+	const dropIn = "/run/systemd/system/kontiki.service.d/hang.conf"
+	s.hosts[0].run("mkdir $(dirname " + dropIn + "); printf '[Service]\\nExecStartPre=sleep infinity' >" + dropIn)
+	s.fails("has not started within 1 s", "--patience", "1")
+	s.hosts[0].run("rm " + dropIn)
+	s.apply()
+}
