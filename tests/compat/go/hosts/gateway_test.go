@@ -98,7 +98,7 @@ func TestUnreachableMajority(t *testing.T) {
 	with("")
 	s.fails("although this machine reaches no majority", "--recover", "m0")
 	s.fails("although this machine reaches no majority", "--restore", client.root+"/tmp/snapshot.db")
-	with("ssh: " + s.retired[0].address)
+	with("ssh: deployer@" + s.retired[0].address)
 	s.fails("take app out of `clients`", "--recover", "m0")
 	client.await(ctl + "get acknowledged | grep yes")
 
