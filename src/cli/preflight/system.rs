@@ -51,7 +51,8 @@ pub(super) fn io_uring() -> Finding {
 
 fn kernel(topic: &'static str, machine: &Machine) -> Option<Finding> {
     let release = machine.read("/proc/sys/kernel/osrelease")?;
-    let version = kontiki_node::io::preflight::kernel_version(&release)?;
+    let mut numbers = release.split(['.', '-']).map(|part| part.parse().ok());
+    let version = (numbers.next()??, numbers.next()??);
     let (major, minor) = KERNEL_ADVISED;
     let install = format!("install Linux {major}.{minor} or newer");
     // Root passes the check of io_uring at level 1, but the member's user does not.

@@ -14,18 +14,15 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use kontiki_engine::base::Instant;
 use kontiki_engine::base::limits::PAGE_SIZE_BYTES;
 use rustix::param::page_size;
 
 use super::directory::is_out_of_space;
 use super::segments::{SPACE_RETRY, drop_cached_pages};
-use crate::io::clock::{Clock, pause};
+use crate::io::clock::pause;
 use crate::io::fatal::fatal;
 use crate::io::mmap::{MappedSegment, dirtied_bytes};
-use crate::io::preflight::kernel_version;
 
 /// Types of file systems that give each write new blocks, from statfs(2): btrfs, ZFS, bcachefs, F2FS, NILFS.
 const COPY_ON_WRITE: [u32; 5] = [0x9123_683e, 0x2fc1_2fc1, 0xca45_1a4e, 0xf2f5_2010, 0x3434];
@@ -37,11 +34,6 @@ const EXCESS_BYTES_MAX: u64 = 2 * PAGE_SIZE_BYTES;
 const MEASURE_STRIDE_BYTES: u64 = 16 * PAGE_SIZE_BYTES;
 /// Times that a segment's cache is dropped. That does not help on a file system whose blocks are larger than a page.
 const CACHE_DROPS_MAX: u32 = 64;
-
-/// First kernel whose fault on a cached page locks only its own mapping.
-const MAPPING_LOCKS_KERNEL: (u32, u32) = (6, 7);
-/// Pause between commits from which the cache may have lost the pages that were read ahead.
-const CACHED_TIME_MAX: Duration = Duration::from_millis(50);
 
 /// Method of writing commits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,9 +73,6 @@ pub(super) struct LogFile {
     file: File,
     /// None in the mode `written`, and once the kernel has refused the mapping or a page of it.
     map: Option<MappedSegment>,
-    has_mapping_locks: bool,
-    /// Time until which the next page is taken to be in the cache.
-    cached_until: Instant,
     cache_drop_count: u32,
 }
 
@@ -96,13 +85,10 @@ impl LogFile {
             .unwrap_or_else(|error| stop(&path, "open", &error));
         let map = (mode == WriteMode::Mapped).then(|| MappedSegment::map(&file));
         let map = map.and_then(|map| map.inspect_err(|error| note_unmapped(&path, error)).ok());
-        let kernel = kernel_version(&rustix::system::uname().release().to_string_lossy());
         LogFile {
             path,
             file,
             map,
-            has_mapping_locks: kernel >= Some(MAPPING_LOCKS_KERNEL),
-            cached_until: Instant::default(),
             cache_drop_count: 0,
         }
     }
@@ -110,7 +96,9 @@ impl LogFile {
     /// Returns once the bytes are durable at `offset`.
     pub(super) fn commit(&mut self, offset: u64, bytes: &[u8]) {
         if let Some(map) = self.map.take() {
-            self.wait_for_thaw(offset);
+            // An empty write waits for a frozen file system. A store would wait with a lock that the cores need too: always
+            // before Linux 6.7, and with any kernel if the cache has lost the page.
+            let _thawed = self.file.write_at(&[], offset);
             let size = bytes.len() as u64;
             let is_measured = offset.next_multiple_of(MEASURE_STRIDE_BYTES) < offset + size;
             let dirtied_max = is_measured.then(|| {
@@ -129,15 +117,6 @@ impl LogFile {
         self.write(offset, bytes);
     }
 
-    /// Waits for a frozen file system with an empty write, if a store might wait with a lock that the cores need too.
-    fn wait_for_thaw(&mut self, offset: u64) {
-        let now = Clock::new().now();
-        let is_cached = now < std::mem::replace(&mut self.cached_until, now + CACHED_TIME_MAX);
-        if !(self.has_mapping_locks && is_cached) {
-            let _thawed = self.file.write_at(&[], offset);
-        }
-    }
-
     /// Prepares the mapping for the commit at `end`. `dirtied_max` bounds [`dirtied_bytes`] after a measured commit.
     ///
     /// The read-ahead of another program, such as a file backup, fills the cache with folios of up to 2 MiB. Each commit
@@ -149,7 +128,6 @@ impl LogFile {
             self.cache_drop_count += 1;
             map.release();
             drop_cached_pages(&self.file);
-            self.cached_until = Instant::default();
         }
         self.map.insert(map).advance(end);
     }

@@ -79,13 +79,6 @@ fn raise(resource: Resource) -> Option<u64> {
     }
 }
 
-/// Returns the major and minor version in a kernel's release, such as `6.12.1-amd64`.
-#[must_use]
-pub fn kernel_version(release: &str) -> Option<(u32, u32)> {
-    let mut numbers = release.split(['.', '-']).map(|part| part.parse().ok());
-    Some((numbers.next()??, numbers.next()??))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -178,7 +178,7 @@ func inEachMode(t *testing.T, test func(t *testing.T, kind string, start func(di
 func outlastFreeze(t *testing.T, m *member.Member, path string) {
 	l := connect(t, m)
 	l.check(nil, l.batch(0, 1))
-	// The freeze meets a busy log, whose commits do not check for it first.
+	// The freeze meets a busy log, whose next pages a file backup has dropped from the cache.
 	var writes sync.WaitGroup
 	var isFrozen atomic.Bool
 	writes.Go(func() {
@@ -189,6 +189,7 @@ func outlastFreeze(t *testing.T, m *member.Member, path string) {
 			}
 		}
 	})
+	run(t, "find", path, "-name", "*.wal", "-exec", "dd", "if={}", "iflag=nocache", "count=0", "status=none", ";")
 	run(t, "fsfreeze", "--freeze", path)
 	isFrozen.Store(true)
 	thaw := sync.OnceFunc(func() { run(t, "fsfreeze", "--unfreeze", path) })
