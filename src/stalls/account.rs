@@ -19,8 +19,8 @@ impl Account {
     }
 }
 
-/// Returns a thread's nanoseconds without a CPU, the second field of its file `schedstat`. `read` gets that file's first bytes,
-/// which waits for no device.
+/// Returns a thread's nanoseconds without a CPU, the second field of its file `schedstat`. `read` fills a buffer from the
+/// start of that file. Such a read waits for no device.
 #[must_use]
 pub fn read_cpu_wait(read: impl FnOnce(&mut [u8]) -> Option<usize>) -> Option<u64> {
     let mut bytes = [0; 64];

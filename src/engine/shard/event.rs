@@ -134,7 +134,7 @@ pub struct Effects {
 }
 
 impl Effects {
-    /// Returns whether there are any beside those of an ordinary request: log, responses and messages.
+    /// Returns whether there are effects other than log writes, responses and messages.
     #[inline]
     #[must_use]
     pub fn has_rare(&self) -> bool {

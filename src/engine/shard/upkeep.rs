@@ -247,8 +247,8 @@ impl Shard {
                 Origin::Member {
                     member, request, ..
                 } => {
-                    // A removed member gets no more entries. Its client, who may have asked to remove it, cannot wait for
-                    // one.
+                    // A removed member gets no more entries, so its response must not wait for an entry.
+                    // The request may be its own removal.
                     let is_removed = self.state.cluster.is_removed(member);
                     let result = match response.result {
                         Err(
