@@ -4,10 +4,11 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::Waker;
+use std::task::Context;
 
 use super::edge::Edge;
 use crate::budget::{Held, Share, Urgency};
+use crate::io::doorbell::store_waker;
 use crate::limits::{EDGE_CONNECTION_BYTES, EDGE_HTTP1_BYTES, EDGE_TLS_BYTES};
 use crate::observe::counters::count;
 
@@ -117,16 +118,12 @@ impl Admission {
         self.held.set(EDGE_CONNECTION_BYTES + tls_bytes);
     }
 
-    /// Whether the core is stopping; if not, `waker` is woken when it does.
-    pub(crate) fn is_stopping(&self, waker: &Waker) -> bool {
+    /// Whether the core is stopping; if not, the task is woken when it does.
+    pub(crate) fn is_stopping(&self, cx: &Context<'_>) -> bool {
         if self.edge.is_stopping() {
             return true;
         }
-        let mut connections = self.edge.connections.borrow_mut();
-        match &mut connections[self.slot] {
-            Some(present) if present.will_wake(waker) => {}
-            entry => *entry = Some(waker.clone()),
-        }
+        store_waker(&mut self.edge.connections.borrow_mut()[self.slot], cx);
         false
     }
 }

@@ -17,6 +17,7 @@ use kontiki_engine::shard::event::{Answer, ClientRequest, Ticket};
 use slab::Slab;
 
 use super::demand::Offer;
+use crate::io::doorbell::store_waker;
 use crate::limits::{EDGE_CONGESTED_REQUESTS, EDGE_FAIR_REQUESTS_MIN};
 
 pub use crate::io::doorbell::Doorbell;
@@ -292,10 +293,7 @@ impl Session {
             .get_mut(self.slot)
             .expect("the slot lives as long as its session");
         if slot.answers.is_empty() {
-            match &slot.waiter {
-                Some(waiter) if waiter.will_wake(cx.waker()) => {}
-                _ => slot.waiter = Some(cx.waker().clone()),
-            }
+            store_waker(&mut slot.waiter, cx);
             return Poll::Pending;
         }
         into.append(&mut slot.answers);

@@ -75,7 +75,7 @@ async fn first_bytes<T>(
     let mut timer = edge
         .clock
         .sleep(Duration::from_millis(EDGE_FIRST_BYTES_MS_MAX));
-    let over = poll_fn(|cx| match admission.is_stopping(cx.waker()) {
+    let over = poll_fn(|cx| match admission.is_stopping(cx) {
         true => Poll::Ready(None),
         false => timer.as_mut().poll(cx).map(|()| None),
     });

@@ -97,7 +97,7 @@ where
         .set(StallClock::started(edge.clock.now()));
     let (mut stopping, mut is_parked) = (false, false);
     let ended = poll_fn(|cx| {
-        if !stopping && admission.is_stopping(cx.waker()) {
+        if !stopping && admission.is_stopping(cx) {
             stopping = true;
             Pin::new(&mut connection).graceful_shutdown();
         }

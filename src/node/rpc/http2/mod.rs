@@ -140,7 +140,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
         if self.calls.sink.output().capacity() == 0 {
             *self.calls.sink.output() = self.edge.budget.buffers.take_output();
         }
-        if self.admission.is_stopping(cx.waker()) && self.drain_until.is_none() {
+        if self.admission.is_stopping(cx) && self.drain_until.is_none() {
             self.drain_until = Some(self.now + Duration::from_millis(EDGE_DRAIN_MS_MAX));
             self.calls.sink.finish();
             self.calls.finish();

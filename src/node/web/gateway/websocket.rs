@@ -55,7 +55,7 @@ impl WebSocketCall {
         };
         // A shutdown ends a stream by itself, but not a wait for the client.
         let stopped = async {
-            poll_fn(|cx| match admission.is_stopping(cx.waker()) {
+            poll_fn(|cx| match admission.is_stopping(cx) {
                 true => Poll::Ready(()),
                 false => Poll::Pending,
             })
