@@ -539,17 +539,12 @@ impl Shard {
             effects.checkpoint.push(remove);
         }
         // Usually the oldest segment is still needed, and consensus has released the entries before it.
-        let mut firsts = self
-            .storage
-            .log
-            .segments()
-            .map(|segment| segment.first_index);
-        if firsts.next() <= Some(self.raft.log().base().index.next())
-            && firsts.next().is_none_or(|second| second > files_before)
+        let oldest = self.storage.log.segments().next();
+        if oldest.is_none_or(|oldest| oldest.first_index <= self.raft.log().base().index.next())
+            && self.storage.log.recyclable(files_before).is_empty()
         {
             return;
         }
-        drop(firsts);
         let needless = files_before.min(self.needed_by_followers(now).unwrap_or(marked));
         for sequence in self.storage.log.recyclable(needless) {
             self.storage.log.recycled(sequence);
