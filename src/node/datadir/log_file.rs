@@ -175,8 +175,8 @@ fn stop(path: &Path, action: &str, error: &io::Error) -> ! {
 mod tests {
     use super::*;
 
-    /// Goal: after another program has read the segment into the cache, the first measured commit that writes more
-    /// than its page is the last to do so.
+    /// Goal: after another program has read the segment into the cache, commits write more than their page for
+    /// one stride at most.
     #[test]
     fn small_commits_after_a_file_backup() {
         let file = tempfile::NamedTempFile::new().expect("a file");
@@ -191,8 +191,9 @@ mod tests {
                 log.commit(page * PAGE_SIZE_BYTES, &[1; PAGE_SIZE_BYTES as usize]);
                 dirtied_bytes() - before > page_size() as u64 + EXCESS_BYTES_MAX
             });
-            if large.any(|page| page % 16 == 0) {
-                assert_eq!(large.next(), None);
+            if let Some(first) = large.next() {
+                let last = large.last().unwrap_or(first);
+                assert!(last <= first.next_multiple_of(16), "{first} to {last}");
                 assert_ne!(log.cache_drop_count, 0);
             } else {
                 // Unlike `eprintln!`, this shows in a run that passes.
