@@ -145,7 +145,7 @@ fn help_of_each_command() {
 fn version() {
     for word in ["version", "--version", "-version", "-v", "--v", "-V"] {
         assert!(
-            printed(&[word]).contains("\netcd Version: 3.7.4\n"),
+            printed(&[word]).contains("\netcd Version: 3.7.5\n"),
             "{word}"
         );
     }

@@ -1,7 +1,7 @@
 //! Versions that this server reports. Clients choose their behaviour by them.
 
-/// Version of the API, in Status and `/version`.
-pub const SERVER: &str = "3.7.4";
+/// Version of the API, in `--version`, Status and `/version`.
+pub const SERVER: &str = "3.7.5";
 /// Version of the storage, in the messages of a snapshot. The file itself names no version.
 pub const STORAGE: &str = "3.7.0";
 

@@ -1,7 +1,7 @@
 //! Versions that the program reports.
 
-/// Version of etcd's API that members claim, in `--version`, Status and `/version` alike.
-pub const ETCD_VERSION: &str = "3.7.4";
+pub use kontiki_etcd::api::version::SERVER as ETCD_VERSION;
+
 /// Version of kontiki.
 pub const KONTIKI_VERSION: &str = env!("CARGO_PKG_VERSION");
 

@@ -455,7 +455,7 @@ mod tests {
         assert_eq!(page("GET", "/readyzz").0, 404);
         assert_eq!(
             version_page(false).body,
-            r#"{"etcdserver":"3.7.4","etcdcluster":"3.7.0","storage":"3.7.0"}"#
+            r#"{"etcdserver":"3.7.5","etcdcluster":"3.7.0","storage":"3.7.0"}"#
         );
         let health = |query| route("GET", "/health", query);
         let expected = |exclude: &[&str], serializable| Route::Health {

@@ -1,7 +1,7 @@
 package wire
 
 // claimed is the API level that kontiki claims.
-const claimed = "3.7.4"
+const claimed = "3.7.5"
 
 // fromBoth are the intended differences from every etcd.
 var fromBoth = []difference{

@@ -583,7 +583,7 @@ fn printed() {
     };
     assert!(
         version.starts_with("kontiki ")
-            && version.lines().any(|line| line == "etcd Version: 3.7.4")
+            && version.lines().any(|line| line == "etcd Version: 3.7.5")
     );
 }
 

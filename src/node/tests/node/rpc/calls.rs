@@ -161,7 +161,7 @@ fn unary_calls() {
         .message();
         assert_eq!(
             (&*reply.version, &*reply.storage_version),
-            ("3.7.4", "3.7.0")
+            ("3.7.5", "3.7.0")
         );
         assert_eq!(
             (reply.errors.len(), reply.downgrade_info),

@@ -23,7 +23,7 @@ use tokio::task::JoinHandle;
 use super::support::{Core, IDENTITY, run, settle};
 
 const VERSION: &str = "GET /version HTTP/1.1\r\nHost: h\r\n\r\n";
-const VERSION_BODY: &str = r#"{"etcdserver":"3.7.4","etcdcluster":"3.7.0","storage":"3.7.0"}"#;
+const VERSION_BODY: &str = r#"{"etcdserver":"3.7.5","etcdcluster":"3.7.0","storage":"3.7.0"}"#;
 
 /// A shard of a healthy member.
 fn healthy(request: &Request) -> Option<Result<Response, Refusal>> {
