@@ -21,6 +21,7 @@
 //	leader-put8, and so on                               a default shape, over one connection to the leader
 //	lease-get1, and so on                                a default shape, with lease reads; not beside etcd
 //	steady                                               200 callers put 4 KiB, with -watchers and a compaction every 5 s
+//	steady@250                                           the same from one client at any rate, open loop
 //
 // A single member runs on the first CPU; use taskset to run this program on the others. Its default shapes:
 //

@@ -6,6 +6,8 @@ import (
 	"encoding/json"
 	"os"
 	"slices"
+	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -36,9 +38,9 @@ const leader, follower = "leader", "follower"
 
 // cost is the result of one measurement. CPU times and counts are per operation.
 type cost struct {
-	cpuUs, perSecond, p50Ms, p99Ms, maxMs, generatorUs, residentMiB float64
-	samples                                                         int
-	counts                                                          counts
+	cpuUs, perSecond, p50Ms, p99Ms, maxMs, generatorUs, residentMiB, stealPercent float64
+	samples                                                                       int
+	counts                                                                        counts
 }
 
 // measure runs a load for the warm-up, runs it again for the measurement, and reports its cost.
@@ -66,12 +68,12 @@ func (c *cluster) measure(load load) {
 		defer save()
 	}
 
-	countsBefore := c.counters.read()
+	countsBefore, stealBefore := c.counters.read(), stealTime()
 	servers, generator, begun := c.cpuTime(), readClock(unix.CLOCK_PROCESS_CPUTIME_ID), time.Now()
 	latencies := run(*duration, call)
 	elapsed := time.Since(begun)
 	servers, generator = c.cpuTime()-servers, readClock(unix.CLOCK_PROCESS_CPUTIME_ID)-generator
-	countsAfter := c.counters.read()
+	steal, countsAfter := stealTime()-stealBefore, c.counters.read()
 	if len(latencies) == 0 {
 		fatalf("%s, %s: no operation ran; increase -duration", c.side.name, load.name)
 	}
@@ -81,16 +83,27 @@ func (c *cluster) measure(load load) {
 	}
 	operations := float64(len(latencies) * cmp.Or(load.events, 1))
 	c.report(load.name, cost{
-		samples:     len(latencies),
-		counts:      perOperation(countsBefore, countsAfter, operations),
-		cpuUs:       servers.Seconds() * 1e6 / operations,
-		perSecond:   operations / elapsed.Seconds(),
-		p50Ms:       percentileMs(50),
-		p99Ms:       percentileMs(99),
-		maxMs:       percentileMs(100),
-		generatorUs: generator.Seconds() * 1e6 / operations,
-		residentMiB: float64(c.residentBytes()) / (1 << 20),
+		samples:      len(latencies),
+		counts:       perOperation(countsBefore, countsAfter, operations),
+		cpuUs:        servers.Seconds() * 1e6 / operations,
+		perSecond:    operations / elapsed.Seconds(),
+		p50Ms:        percentileMs(50),
+		p99Ms:        percentileMs(99),
+		maxMs:        percentileMs(100),
+		generatorUs:  generator.Seconds() * 1e6 / operations,
+		residentMiB:  float64(c.residentBytes()) / (1 << 20),
+		stealPercent: 100 * steal.Seconds() / elapsed.Seconds(),
 	})
+}
+
+// stealTime returns the time that a hypervisor has withheld since the boot, as the mean over all CPUs.
+func stealTime() time.Duration {
+	const stealField, tick = 8, 10 * time.Millisecond
+	text, err := os.ReadFile("/proc/stat")
+	check(err)
+	ticks, err := strconv.Atoi(strings.Fields(string(text))[stealField])
+	check(err)
+	return time.Duration(ticks) * tick / time.Duration(strings.Count(string(text), "\ncpu"))
 }
 
 // record returns a call that notes its start and end, and a function that appends them to the file of -calls.

@@ -28,6 +28,7 @@ var columns = []struct {
 	{"client us/op", "generator_us_per_operation", 1, false, func(c cost) float64 { return c.generatorUs }},
 	{"RSS MiB", "largest_rss_mib", 0, false, func(c cost) float64 { return c.residentMiB }},
 	{"samples", "samples", 0, false, func(c cost) float64 { return float64(c.samples) }},
+	{"steal %", "steal_percent", 1, false, func(c cost) float64 { return c.stealPercent }},
 }
 
 // results collects the measurements. Each is written to the CSV file at once, so a failed run keeps its earlier rows.

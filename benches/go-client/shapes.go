@@ -54,7 +54,7 @@ func selectShapes() []shape {
 		"watch":      watches,
 		"keep-alive": keepAlives,
 		"lists":      lists,
-		"steady":     steady,
+		"steady":     load{name: "steady", callers: *callers, call: put(steadyValueBytes)}.steady,
 
 		"get-beside-puts": getsBesidePuts,
 	}
@@ -77,11 +77,11 @@ func selectShapes() []shape {
 	}
 	var selected []shape
 	for index, name := range names {
-		if load, ok := parsePaced(name); ok {
-			known[name] = func(c *cluster) { c.measure(load) }
+		if paced := parsePaced(name); paced != nil {
+			known[name] = paced
 		}
 		if known[name] == nil || slices.Contains(names[:index], name) {
-			fatalf("unknown or repeated shape %q; choose put@RATE, get@RATE or one of %v", name, slices.Sorted(maps.Keys(known)))
+			fatalf("unknown or repeated shape %q; choose put@RATE, get@RATE, steady@RATE or one of %v", name, slices.Sorted(maps.Keys(known)))
 		}
 		if strings.HasPrefix(name, "lease-") && (*etcd != "" || *secure) {
 			fatalf("%s works only without -etcd and -tls", name)
@@ -91,12 +91,19 @@ func selectShapes() []shape {
 	return selected
 }
 
-// parsePaced returns the load of a name such as put@3000.
-func parsePaced(name string) (load, bool) {
-	method, rate, _ := strings.Cut(name, "@")
-	call := map[string]operation{"put": put(valueBytes), "get": get(1)}[method]
+// parsePaced returns the shape of a name such as put@3000, or nil.
+func parsePaced(name string) shape {
+	kind, rate, _ := strings.Cut(name, "@")
+	call := map[string]operation{"put": put(valueBytes), "get": get(1), "steady": put(steadyValueBytes)}[kind]
 	perSecond, err := strconv.Atoi(rate)
-	return load{name: name, clients: 1, perSecond: perSecond, call: call}, call != nil && err == nil && perSecond > 0 && perSecond <= perSecondMax
+	if call == nil || err != nil || perSecond < 1 || perSecond > perSecondMax {
+		return nil
+	}
+	paced := load{name: name, clients: 1, perSecond: perSecond, call: call}
+	if kind == "steady" {
+		return paced.steady
+	}
+	return func(c *cluster) { c.measure(paced) }
 }
 
 // atLeader measures a load with all callers on one connection to the leader.

@@ -16,8 +16,8 @@ const (
 	compactInterval  = 5 * time.Second
 )
 
-// steady measures large puts beside watches of all keys and regular compactions. It fails unless each watch gets every event.
-func steady(c *cluster) {
+// steady measures a load of puts beside watches of all keys and regular compactions. It fails unless each watch gets every event.
+func (l load) steady(c *cluster) {
 	fill(c.clients[:1], *keys, key, strings.Repeat("v", steadyValueBytes))
 	ctx, stop := context.WithCancel(context.Background())
 	var background sync.WaitGroup
@@ -28,7 +28,7 @@ func steady(c *cluster) {
 		background.Go(func() { c.watchAll(ctx, endpoints[number%len(endpoints)], &seen[number]) })
 	}
 	background.Go(func() { c.compactRegularly(ctx, first, seen) })
-	c.measure(load{name: "steady", callers: *callers, call: put(steadyValueBytes)})
+	c.measure(l)
 	last, deadline := c.revision(), time.Now().Add(stallTimeout)
 	for number := range seen {
 		for ; seen[number].Load() < last; time.Sleep(10 * time.Millisecond) {
