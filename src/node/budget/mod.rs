@@ -1,7 +1,7 @@
 //! Memory that clients make a member hold: its shares, their counts, and idle buffers.
 //!
 //! All cores draw on one budget. Each core counts exactly, and tells the others in steps, so that a small call touches no
-//! shared cache line for writing. [`Budget::admits`] is the only test for room, and [`Held`] the only way to book bytes.
+//! shared cache line for writing. [`Budget::admits`] checks a share's limit, and [`Held`] is the only way to book bytes.
 
 pub(crate) mod fairness;
 pub(crate) mod loan;
