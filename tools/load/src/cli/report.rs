@@ -62,7 +62,8 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         return Err("the files contain no runs".into());
     }
     if arguments.merge {
-        check_same_target(&runs)?;
+        let warning = check_same_target(&runs)?;
+        runs[0].notes.extend(warning);
         for run in runs.split_off(1) {
             runs[0].append(&run);
         }
@@ -71,26 +72,27 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Fails unless all runs have the same program, version, number of members, and side of a comparison.
-fn check_same_target(runs: &[RunResult]) -> Result<(), Failure> {
+/// Fails if the runs differ in program, version, number of members, or side of a comparison. Returns a warning if they
+/// may differ: without metrics, a run knows only the version of the API.
+fn check_same_target(runs: &[RunResult]) -> Result<Option<String>, Failure> {
     let sides = runs
         .iter()
         .filter_map(|run| Some(run.pairing.as_ref()?.side.clone()));
-    // Two programs may have the same version of the API.
-    let unnamed = runs
-        .iter()
-        .filter(|run| run.target.program.is_empty())
-        .map(|run| run.endpoints.join(","));
+    let (unnamed, named): (Vec<&RunResult>, _) =
+        runs.iter().partition(|run| run.target.program.is_empty());
+    let may_differ =
+        !unnamed.is_empty() && runs.iter().any(|run| run.endpoints != runs[0].endpoints);
     for names in [
-        distinct(runs.iter().map(target)),
-        distinct(unnamed),
+        distinct(named.into_iter().map(target)),
+        distinct(unnamed.into_iter().map(target)),
         distinct(sides),
     ] {
         if let [first, second, ..] = &names[..] {
             return Err(format!("cannot merge runs of {first:?} with runs of {second:?}; omit --merge to compare them").into());
         }
     }
-    Ok(())
+    let warning = "the merged runs may be of different programs: their endpoints differ, and some have no metrics";
+    Ok(may_differ.then(|| warning.to_owned()))
 }
 
 /// Returns the JSON file in a directory of `--out`, or any other path unchanged.

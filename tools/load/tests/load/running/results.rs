@@ -61,6 +61,19 @@ fn errors_come_before_the_load() {
     assert_eq!(cluster.metric("etcd_mvcc_put_total"), 0);
 }
 
+/// Goal: runs at different members of a cluster can be merged without metrics, with a warning.
+#[test]
+fn merge_without_metrics() {
+    let cluster = Cluster::start(3);
+    for (number, endpoint) in cluster.variables[0].1.split(',').enumerate() {
+        cluster.measure(&format!(
+            "put --total 1 --no-metrics --endpoints {endpoint} --out run{number}"
+        ));
+    }
+    let text = exits(0, &mut cluster.load("report --merge run0 run1 run2"));
+    contains(&text, "may be of different programs");
+}
+
 /// Goal: no output replaces a result that the same command reads.
 #[test]
 fn saved_results_are_not_overwritten() {
