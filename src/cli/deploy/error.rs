@@ -129,7 +129,7 @@ pub(crate) enum Error {
     )]
     Prefixes(String, String),
     #[error(
-        "settings of {0}: election-timeout is too short for the network and the disks; set at least {1}. To insist, first put it in force with `kontiki timeouts set --force`"
+        "settings of {0}: election-timeout is too short for the network and the disks; set at least {1}. To override this on a running cluster, first run `kontiki timeouts set --force`"
     )]
     ShortTimeout(String, u64),
     #[error(
