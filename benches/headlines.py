@@ -64,7 +64,7 @@ def read_groups() -> dict[str, list[Figure]]:
         "saturated: 200 callers": [Figure("puts/s", steady("steady", "operations_per_second"), ""), *costs("steady")],
         "leader frozen for 8 s": [
             Figure("client's pause", pause_seconds("all endpoints"), "s"),
-            Figure("the same behind Kontiki's gateway", pause_seconds("gateway"), "s"),
+            Figure("behind Kontiki's gateway", pause_seconds("gateway"), "s"),
         ],
     }
 
