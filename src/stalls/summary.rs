@@ -123,6 +123,16 @@ impl Timeline {
     /// Returns the longest stall for each member and cause, from the longest down.
     #[must_use]
     pub fn incidents(&self, now_us: i64) -> Vec<Incident> {
+        self.incidents_where(now_us, |_| true)
+    }
+
+    /// Returns the incidents among the wanted stalls, so that a longer unwanted stall hides none.
+    #[must_use]
+    pub fn incidents_where(
+        &self,
+        now_us: i64,
+        is_wanted: impl Fn(&Incident) -> bool,
+    ) -> Vec<Incident> {
         let mut stalls = Vec::new();
         for (id, member) in &self.members {
             let long = member
@@ -137,16 +147,18 @@ impl Timeline {
         for (id, stall) in stalls {
             if let Some(blame) = own_blame(id, stall)
                 && !seen.contains(&blame)
-                && !self.is_consequence(id, stall)
             {
-                seen.push(blame);
-                incidents.push(Incident {
+                let incident = Incident {
                     cause: blame.cause,
                     member: self.name(blame.member),
                     text: self.text(Some(blame)),
                     longest_ms: f64::from(stall.longest_us) / 1e3,
                     age_seconds: (now_us - stall.span.end_us).max(0) as f64 / 1e6,
-                });
+                };
+                if is_wanted(&incident) && !self.is_consequence(id, stall) {
+                    seen.push(blame);
+                    incidents.push(incident);
+                }
             }
         }
         incidents

@@ -20,8 +20,15 @@ pub(super) fn limiting(
     let recordings = Recordings::fetch(members, (seconds + 1.0) as usize)?;
     let ids = pages.iter().filter_map(|(_, page)| leader_id(page));
     let leaders = Vec::from_iter(ids.map(|id| recordings.timeline.name(id)));
-    let mut stalls = recordings.timeline.incidents(recordings.now_us);
-    stalls.retain(|stall| {
+    let stalls = explaining(&recordings, &leaders, delay_ms);
+    // A member without a recording may have had the stall.
+    (!stalls.is_empty() || recordings.missing.is_empty()).then_some(stalls)
+}
+
+/// Returns the stalls that can have caused a delay between the leader and a majority.
+fn explaining(recordings: &Recordings, leaders: &[String], delay_ms: f64) -> Vec<Incident> {
+    let timeline = &recordings.timeline;
+    timeline.incidents_where(recordings.now_us, |stall| {
         // An entry waits for two syncs at most. A longer wait is not among the measured delays.
         let is_measured = stall.cause != Cause::Disk || stall.longest_ms <= 3.0 * delay_ms;
         // Without writes, a leader records a member that is down only after an election timeout.
@@ -31,10 +38,8 @@ pub(super) fn limiting(
             && stall.longest_ms >= delay_ms / 2.0
             && (leaders.contains(&stall.member)
                 || may_be_needed
-                || has_delayed_majority(&recordings, stall))
-    });
-    // A member without a recording may have had the stall.
-    (!stalls.is_empty() || recordings.missing.is_empty()).then_some(stalls)
+                || has_delayed_majority(recordings, stall))
+    })
 }
 
 fn leader_id(page: &Metrics) -> Option<Id> {
@@ -57,4 +62,37 @@ fn has_delayed_majority(recordings: &Recordings, stall: &Incident) -> bool {
     let timeline = &recordings.timeline;
     let blame = timeline.blame_at(&write, begin_us.midpoint(end_us));
     blame.is_some_and(|blame| timeline.name(blame.member) == stall.member)
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_stalls::{Recording, Stall, Timeline};
+
+    use super::*;
+
+    /// Goal: the long wait for the first log file does not hide a later slow sync of the same member.
+    #[test]
+    fn longer_stall_hides_none() {
+        let disk = |begin_us, end_us| Stall::new(Cause::Disk, Span { begin_us, end_us });
+        let now_us = 9_000_000;
+        let recording = Recording {
+            id: Id(1),
+            name: "m1".to_owned(),
+            now_us,
+            stalls: vec![disk(0, 1_200_000), disk(5_000_000, 5_250_000)],
+            ..Recording::default()
+        };
+        let mut timeline = Timeline::default();
+        timeline.add(recording, 0);
+        let recordings = Recordings {
+            timeline,
+            now_us,
+            seconds: 9,
+            missing: Vec::new(),
+            lacks_member_list: false,
+        };
+        let stalls = explaining(&recordings, &["m1".to_owned()], 220.0);
+        let lengths_ms = Vec::from_iter(stalls.iter().map(|stall| stall.longest_ms as u64));
+        assert_eq!(lengths_ms, [250]);
+    }
 }
