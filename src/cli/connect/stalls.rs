@@ -9,7 +9,7 @@ use kontiki_stalls::{Id, Recording, Timeline};
 pub(crate) struct Recordings {
     pub(crate) timeline: Timeline,
     pub(crate) now_us: i64,
-    /// Longest span that a member has recorded.
+    /// Time since the beginning of the oldest recording.
     pub(crate) seconds: i64,
     /// Names of the members without a recording.
     pub(crate) missing: Vec<String>,
@@ -55,7 +55,8 @@ impl Recordings {
             all.missing.push(all.timeline.name(Id(member.id)));
         }
         for (recording, offset_us) in found {
-            let span_us = recording.now_us.saturating_sub(recording.since_us);
+            let since_us = recording.since_us.saturating_add(offset_us);
+            let span_us = all.now_us.saturating_sub(since_us);
             all.seconds = all.seconds.max(span_us / 1_000_000);
             all.timeline.add(recording, offset_us);
         }
