@@ -22,8 +22,8 @@ use crate::terminal::{print, print_line};
 
 /// Rows of each table in the text.
 const ROWS_MAX: usize = 6;
-const NO_RECORDING: &str = "\nNo recording of slow requests was read: the member is overloaded, of an older version, \
-                            or serves no HTTP on this port.\n";
+const NO_RECORDING: &str = "\nNo recording of slow requests was read: the member is overloaded, is an etcd or an \
+                            older Kontiki, or serves no HTTP on this port.\n";
 
 #[derive(Args)]
 pub(crate) struct Explain {
@@ -223,9 +223,8 @@ fn gather(member: &mut Client) -> Result<Facts, ClientError> {
 ///
 /// Any other error proves nothing, because the client URLs may be for another network.
 fn silent_peers(member: &Client, facts: &Facts) -> Vec<Finding> {
-    let header = facts.status.as_ref().ok().and_then(|status| status.header);
-    let own = header.unwrap_or_default().member_id;
-    let peers = facts.members.iter().filter(|peer| peer.id != own);
+    let own = facts.own_id();
+    let peers = facts.members.iter().filter(|peer| Some(peer.id) != own);
     let check = |peer: &Member| {
         let mut client = Client::new(member.settings.clone(), peer.client_ur_ls.get(..1)?).ok()?;
         let is_silent = matches!(client.connect(client.deadline()), Err(ClientError::Late));

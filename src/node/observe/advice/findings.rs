@@ -34,6 +34,15 @@ impl Facts {
         self.metrics.sum("etcd_server_id").is_some()
     }
 
+    /// Returns the member's id. The metrics come first, because a migrating member responds with its source's status.
+    #[must_use]
+    pub fn own_id(&self) -> Option<u64> {
+        match self.metrics.label("etcd_server_id", "server_id") {
+            Some(id) => u64::from_str_radix(id, 16).ok(),
+            None => Some(self.status.as_ref().ok()?.header?.member_id),
+        }
+    }
+
     /// Returns the reasons why the member is not ready.
     #[must_use]
     pub fn problems(&self) -> Vec<Finding> {
@@ -260,9 +269,8 @@ impl Facts {
 
     /// Returns whether a member is the asked member itself, or connected to it. Without metrics all count as connected.
     pub(crate) fn reaches(&self, member: &Member) -> bool {
-        let own = self.status.as_ref().ok().and_then(|status| status.header);
         let label = format!("Remote=\"{:x}\"", member.id);
-        own.is_some_and(|header| header.member_id == member.id)
+        self.own_id() == Some(member.id)
             || !self.has_pages()
             || self
                 .metrics

@@ -109,6 +109,18 @@ func TestBackupWhileFollowing(t *testing.T) {
 	}
 }
 
+// TestExplainWhileFollowing: a member with the status of its source is not taken for its own missing peer.
+func TestExplainWhileFollowing(t *testing.T) {
+	t.Parallel()
+	m := newMigration(t, member.Newest(t), 1, true)
+	m.start()
+	words := slices.Concat([]string{"explain", "--endpoints", list(m.target)}, m.flags)
+	output, err := exec.CommandContext(m.ctx, member.Subject(t).Binary, words...).CombinedOutput()
+	if err != nil || strings.Contains(string(output), "no connection") {
+		t.Errorf("%v\n%s", err, output)
+	}
+}
+
 // TestMembersWhileFollowing: a token of the source lists the new members, as auto-sync does. An invalid token lists nothing.
 func TestMembersWhileFollowing(t *testing.T) {
 	t.Parallel()
