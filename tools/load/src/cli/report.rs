@@ -78,20 +78,15 @@ fn check_same_target(runs: &[RunResult]) -> Result<Option<String>, Failure> {
     let sides = runs
         .iter()
         .filter_map(|run| Some(run.pairing.as_ref()?.side.clone()));
-    let (unnamed, named): (Vec<&RunResult>, _) =
-        runs.iter().partition(|run| run.target.program.is_empty());
-    let may_differ =
-        !unnamed.is_empty() && runs.iter().any(|run| run.endpoints != runs[0].endpoints);
-    for names in [
-        distinct(named.into_iter().map(target)),
-        distinct(unnamed.into_iter().map(target)),
-        distinct(sides),
-    ] {
+    let may_differ = runs
+        .iter()
+        .any(|run| run.target.program.is_empty() && run.endpoints != runs[0].endpoints);
+    for names in [distinct(runs.iter().map(target)), distinct(sides)] {
         if let [first, second, ..] = &names[..] {
             return Err(format!("cannot merge runs of {first:?} with runs of {second:?}; omit --merge to compare them").into());
         }
     }
-    let warning = "the merged runs may be of different programs: their endpoints differ, and some have no metrics";
+    let warning = "the merged runs may be of different programs: their endpoints differ, and they have no metrics";
     Ok(may_differ.then(|| warning.to_owned()))
 }
 

@@ -61,7 +61,8 @@ fn errors_come_before_the_load() {
     assert_eq!(cluster.metric("etcd_mvcc_put_total"), 0);
 }
 
-/// Goal: runs at different members of a cluster can be merged without metrics, with a warning.
+/// Goal: runs at different members of a cluster can be merged without metrics, with a warning. They never get the
+/// name of another run's program.
 #[test]
 fn merge_without_metrics() {
     let cluster = Cluster::start(3);
@@ -72,6 +73,9 @@ fn merge_without_metrics() {
     }
     let text = exits(0, &mut cluster.load("report --merge run0 run1 run2"));
     contains(&text, "may be of different programs");
+    cluster.measure("put --total 1 --out named");
+    let text = exits(1, &mut cluster.load("report --merge named run0"));
+    contains(&text, "cannot merge");
 }
 
 /// Goal: no output replaces a result that the same command reads.
