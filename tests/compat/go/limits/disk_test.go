@@ -204,10 +204,13 @@ func outlastFreeze(t *testing.T, m *member.Member, path string) {
 		writes.Go(func() { _, _ = l.Put(l.soon(), "large", strings.Repeat("v", 200<<10)) })
 		begun := time.Now()
 		l.check(l.Get(l.soon(), "k/000000001"))
-		response := member.Must(http.Get(m.URL() + "/health"))
-		_ = response.Body.Close()
-		if response.StatusCode != http.StatusOK {
-			t.Fatal(response.Status)
+		for _, route := range []string{"/health", "/metrics"} {
+			response, err := http.DefaultClient.Do(member.Must(http.NewRequestWithContext(l.soon(), "GET", m.URL()+route, nil)))
+			l.check(nil, err)
+			_ = response.Body.Close()
+			if response.StatusCode != http.StatusOK {
+				t.Fatal(route, response.Status)
+			}
 		}
 		longest = max(longest, time.Since(begun))
 	}
