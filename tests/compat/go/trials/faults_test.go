@@ -18,6 +18,8 @@ const (
 	kill, terminate = syscall.SIGKILL, syscall.SIGTERM
 	// smallPacketSize passes heartbeats and small writes, and is below largeValueSize.
 	smallPacketSize = 1200
+	// stopTimeout is the time from SIGTERM to SIGKILL. With open streams, etcd would vote and serve them for another 7 s.
+	stopTimeout = 200 * millisecond
 )
 
 // role is the leader, or a follower counted from 1 in the order of member ids. The two clusters may have different
@@ -218,21 +220,20 @@ func pause(target role, length time.Duration) fault {
 	})
 }
 
-// restart starts the member again some time after the signal. A member that is still running then is killed: etcd waits for
-// open streams, and would be down for longer than Kontiki.
+// restart signals the member, waits for its exit, and only then counts the downtime.
 func restart(target role, signal syscall.Signal, length time.Duration) fault {
-	return restartWithGrace(target, signal, length, length)
-}
-
-// restartWithGrace kills a member that still runs after the grace period.
-func restartWithGrace(target role, signal syscall.Signal, length, grace time.Duration) fault {
 	return onMember(signal.String(), target, length, func(s *side, number int) {
 		m := s.members[number]
 		s.checkRunning(number)
 		m.Signal(signal)
-		time.Sleep(grace)
+		for begun := time.Now(); !m.HasEnded() && time.Since(begun) < stopTimeout; {
+			time.Sleep(5 * millisecond)
+		}
+		if !m.HasEnded() {
+			s.note("m%d still runs, and is killed", number)
+		}
 		m.Kill(s.t)
-		time.Sleep(length - grace)
+		time.Sleep(length)
 		m.Relaunch(s.t)
 	})
 }

@@ -183,8 +183,7 @@ func (d dice) memberFault() fault {
 		restart(d.role(), pick(d, kill, terminate), d.duration(200*millisecond, 5*second)),
 		slowDisk(d.role(), d.duration(100*millisecond, 2*second), d.duration(3*second, 10*second)),
 		hungSyncs(hung, hang),
-		// With open streams, etcd replicates for 7 s after SIGTERM. Both sides must be without that member.
-		hungSyncs(hung, hang).beside(restartWithGrace(down, pick(d, kill, terminate), hang, 200*millisecond)),
+		hungSyncs(hung, hang).beside(restart(down, pick(d, kill, terminate), hang)),
 		rollingRestart(d.members, d.role(), d.duration(second, 3*second)),
 	)
 }
