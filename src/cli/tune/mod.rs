@@ -109,7 +109,10 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
 
 fn read_delays(pages: &[(String, Metrics)]) -> Result<Delays, Error> {
     let endpoint_of = |id: &str| {
-        let has_id = |page: &Metrics| page.label("etcd_server_id", "server_id") == Some(id);
+        let has_id = |page: &Metrics| {
+            page.member_id()
+                .is_some_and(|own| u64::from_str_radix(id, 16) == Ok(own))
+        };
         let found = pages.iter().find(|(_, page)| has_id(page));
         found.map_or(format!("member {}", id.escape_debug()), |(endpoint, _)| {
             endpoint.clone()

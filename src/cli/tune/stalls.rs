@@ -43,9 +43,8 @@ fn explaining(recordings: &Recordings, leaders: &[String], delay_ms: f64) -> Vec
 }
 
 fn leader_id(page: &Metrics) -> Option<Id> {
-    let id = page.label("etcd_server_id", "server_id")?.to_owned();
-    Id::try_from(id)
-        .ok()
+    page.member_id()
+        .map(Id)
         .filter(|_| page.sum("etcd_server_is_leader") > Some(0.0))
 }
 

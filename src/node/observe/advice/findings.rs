@@ -37,10 +37,8 @@ impl Facts {
     /// Returns the member's id. The metrics come first, because a migrating member responds with its source's status.
     #[must_use]
     pub fn own_id(&self) -> Option<u64> {
-        match self.metrics.label("etcd_server_id", "server_id") {
-            Some(id) => u64::from_str_radix(id, 16).ok(),
-            None => Some(self.status.as_ref().ok()?.header?.member_id),
-        }
+        let of_status = || Some(self.status.as_ref().ok()?.header?.member_id);
+        self.metrics.member_id().or_else(of_status)
     }
 
     /// Returns the reasons why the member is not ready.

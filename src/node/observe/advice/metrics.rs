@@ -35,6 +35,12 @@ impl Metrics {
         label(self.series(metric).next()?.0, name)
     }
 
+    /// Returns the id of the member that has served this page.
+    #[must_use]
+    pub fn member_id(&self) -> Option<u64> {
+        u64::from_str_radix(self.label("etcd_server_id", "server_id")?, 16).ok()
+    }
+
     /// Returns the values of two metrics in the shard in which their ratio is highest.
     #[must_use]
     pub fn highest_ratio(&self, part: &str, whole: &str) -> Option<(f64, f64)> {
