@@ -11,7 +11,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kontiki_engine::base::Term;
 use kontiki_engine::raft::{Raft, majority_size};
 use kontiki_engine::shard::BulkLimits;
 
@@ -61,9 +60,9 @@ pub(super) struct Lasting {
     had_backlog: bool,
     voters: Vec<usize>,
     cuts: Cuts,
-    /// Term of the last leader with a majority, and the number of such terms.
-    term: Term,
-    terms: u32,
+    /// Election or resumption of the last leader with a majority, and the number of those.
+    led_since: Moment,
+    tenures: u32,
     leaderless: Duration,
     /// Time since which each member is connected, to one leader after the other.
     connected: BTreeMap<usize, Moment>,
@@ -204,12 +203,11 @@ impl Cluster {
         let Some(leader) = self.majority_leader() else {
             return self.look_without_leader();
         };
-        let raft = self.raft(leader).expect("a leader runs");
-        let term = raft.term();
-        if std::mem::replace(&mut self.lasting.term, term) != term {
-            self.lasting.terms += 1;
+        let since = self.leads_since(leader).expect("a leader runs");
+        if std::mem::replace(&mut self.lasting.led_since, since) != since {
+            self.lasting.tenures += 1;
         }
-        if self.lasting.terms > ELECTIONS_MAX + 1 {
+        if self.lasting.tenures > ELECTIONS_MAX + 1 {
             return Err(broken(
                 Promise::Liveness,
                 format_args!(
@@ -284,6 +282,10 @@ impl Cluster {
 
     fn reach(&self, one: usize, other: usize) -> Reach {
         self.lasting.cuts.reach(one, other)
+    }
+
+    pub(super) fn leads_since(&self, number: usize) -> Option<Moment> {
+        Some(self.members[number].process.as_ref()?.watched.leads_since)
     }
 
     fn raft(&self, number: usize) -> Option<&Raft> {

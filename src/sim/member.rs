@@ -166,6 +166,8 @@ pub(super) struct Watched {
     /// Commit index of consensus; the state may lag behind it.
     pub(super) agreed: Index,
     pub(super) leads: bool,
+    /// Time of its last election or resumption.
+    pub(super) leads_since: Moment,
 }
 
 /// Result of a start.
@@ -595,6 +597,7 @@ impl Member {
             changed_at: Index(0),
             agreed: Index(0),
             leads: false,
+            leads_since: Moment::default(),
         };
         self.process = Some(Process {
             setup: self.setup,

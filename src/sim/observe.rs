@@ -41,6 +41,7 @@ impl Cluster {
         let leads = raft.role() == Role::Leader;
         let mut leader_term = None;
         if leads && !seen.leads {
+            seen.leads_since = self.now;
             let life = Life {
                 member: number,
                 life: member.life,

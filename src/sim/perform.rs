@@ -195,9 +195,9 @@ impl Cluster {
                     self.members[number].installed_at = self.now;
                     if let Some(process) = &mut self.members[number].process {
                         // The state was replaced, so observation starts anew, as after a restart.
-                        let leads = process.watched.leads;
                         process.watched = Watched {
-                            leads,
+                            leads: process.watched.leads,
+                            leads_since: process.watched.leads_since,
                             ..Watched::default()
                         };
                     }

@@ -207,11 +207,11 @@ impl Cluster {
     /// Returns the leader, once it has led for [`REPORTS_TIME`].
     fn informed_leader(&mut self) -> Option<usize> {
         let leader = self.first_leader()?;
-        let term = self.shard(leader)?.raft().term();
-        if self.progress.filled_term.0 != term {
-            self.progress.filled_term = (term, self.now);
+        let since = self.leads_since(leader)?;
+        if self.progress.filled_tenure.0 != since {
+            self.progress.filled_tenure = (since, self.now);
         }
-        (self.now.since(self.progress.filled_term.1) >= REPORTS_TIME).then_some(leader)
+        (self.now.since(self.progress.filled_tenure.1) >= REPORTS_TIME).then_some(leader)
     }
 
     /// Step of a runbook: frees space until the cluster accepts a long value again.

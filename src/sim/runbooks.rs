@@ -6,7 +6,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use kontiki_engine::base::{FeatureLevel, HistoryId, Index, Term};
+use kontiki_engine::base::{FeatureLevel, HistoryId, Index};
 use kontiki_engine::raft::{Body, majority_size};
 use kontiki_engine::shard::Shard;
 use kontiki_engine::shard::event::{DivergenceOutcome, PeerMessage};
@@ -223,8 +223,8 @@ pub(super) struct Progress {
     pub(super) rolling: Option<Rolling>,
     /// Last put that was to fill the store.
     pub(super) filler: Option<u32>,
-    /// Term of the leader that is being filled, and the time at which it was first seen.
-    pub(super) filled_term: (Term, Moment),
+    /// Election or resumption of the leader that is being filled, and the time at which it was first seen.
+    pub(super) filled_tenure: (Moment, Moment),
 }
 
 impl Cluster {

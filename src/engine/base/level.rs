@@ -77,6 +77,8 @@ pub enum Feature {
     LocalResponses,
     /// A follower's report of its memory budget.
     MemoryReports,
+    /// A leader's request to resume its term after a lost quorum.
+    Resumption,
 }
 
 impl Feature {
@@ -106,7 +108,9 @@ impl Feature {
             Feature::PeerPings | Feature::OverdueForwards | Feature::ReadPromises => {
                 FeatureLevel(11)
             }
-            Feature::LocalResponses | Feature::MemoryReports => FeatureLevel(12),
+            Feature::LocalResponses | Feature::MemoryReports | Feature::Resumption => {
+                FeatureLevel(12)
+            }
         }
     }
 }

@@ -31,6 +31,7 @@ pub(super) struct Leading {
     pub(super) heartbeat_due: Instant,
     /// End of a time in which followers could not respond in time: this leader was paused, or its heartbeats were slower.
     pub(super) excused: Instant,
+    pub(super) has_resumed: bool,
     pub(super) transfer: Option<Transfer>,
     /// Members that were asked to take over and did not. Others are asked first.
     pub(super) declined: BTreeSet<MemberId>,
@@ -155,13 +156,7 @@ impl Raft {
     /// Sends heartbeats, and steps down when no majority follows any more.
     pub(super) fn tick_leader(&mut self, outputs: &mut Vec<Output>) {
         if self.check_quorum && self.has_lost_quorum() {
-            self.step_down(StepDown::LostQuorum, outputs);
-            if self.pre_vote {
-                self.schedule_retry();
-            } else {
-                self.reset_election_timeout();
-            }
-            return;
+            return self.on_quorum_lost(outputs);
         }
         if self.has_stalled_links() {
             return self.step_down(StepDown::EntriesStalled, outputs);

@@ -129,7 +129,7 @@ pub struct VoteRequest {
     pub term: Term,
     /// End of the sender's log.
     pub last: Position,
-    /// Set when the leader of the previous term asked the sender to campaign.
+    /// Set when the leader of the previous term asked the sender to campaign, or is the sender and wants to resume.
     pub transfer: bool,
 }
 

@@ -15,7 +15,7 @@
 //! Modules: `vote` elections; `timing` their times; `identity` and `peer_incarnations` the data directories of members; `lead` and `progress`
 //! the leader's side of the log; `follow` the follower's; `rebuild` damaged logs; `read` confirmed leadership; `change`
 //! and `membership` the members; `transfer` handing over; `outage` causes of time-outs, for clients; `durable_notice`
-//! commits at a follower.
+//! commits at a follower; `resume` a leader's return to its term.
 
 mod change;
 mod durable_notice;
@@ -31,6 +31,7 @@ mod progress;
 mod quorum;
 mod read;
 mod rebuild;
+mod resume;
 mod timing;
 mod transfer;
 mod types;
@@ -137,6 +138,8 @@ pub struct Raft {
     reads: Reads,
     /// See [`Raft::set_older_builds`].
     has_older_builds: bool,
+    /// See [`Raft::allow_resumption`].
+    may_resume: bool,
     identity: Identity,
     outages: Outages,
     prng: Prng,
@@ -207,6 +210,7 @@ impl Raft {
             successor_deadline: None,
             reads: Reads::default(),
             has_older_builds: false,
+            may_resume: true,
             identity: Identity::new(config.confirmed, config.incarnations),
             outages: Outages::default(),
             prng: Prng::from_seed(config.seed),
@@ -486,7 +490,7 @@ impl Raft {
             "term falls from {} to {term}",
             self.hard_state.term
         );
-        let led = self.role == Role::Leader;
+        let (led, had_resumed) = (self.role == Role::Leader, self.has_just_resumed());
         self.role = Role::Follower;
         if term > self.hard_state.term {
             let vote = self.vote_on_term_change();
@@ -499,9 +503,12 @@ impl Raft {
             outputs.push(Output::SteppedDown(StepDown::HigherTerm));
         }
         self.set_leader(leader, outputs);
-        // Only a leader's message or a granted vote postpones a campaign (Raft paper, figure 2). A later term alone
-        // does not: a candidate that cannot win would hold up the one that can.
-        if led || leader.is_some() || self.election.deadline.is_none() {
+        if had_resumed {
+            // Voters that follow this member again reject the candidate, and would wait for a timeout.
+            self.schedule_retry();
+        } else if led || leader.is_some() || self.election.deadline.is_none() {
+            // Only a leader's message or a granted vote postpones a campaign (Raft paper, figure 2). A later term alone
+            // does not: a candidate that cannot win would hold up the one that can.
             self.reset_election_timeout();
         }
     }
@@ -517,6 +524,7 @@ impl Raft {
         self.hard_state.vote = vote;
         self.election.held_messages.clear();
         self.election.leaderless.votes = None;
+        self.election.leaderless.suspended = None;
         self.election.successor_votes = None;
         self.election.leaderless.insisting_since = None;
         self.election.leaderless.terms = self.election.leaderless.terms.saturating_add(1);

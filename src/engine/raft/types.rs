@@ -122,6 +122,8 @@ pub enum Output {
         term: Term,
     },
     SteppedDown(StepDown),
+    /// This member leads again, in the term in which it stepped down. Its earlier promises of that term still hold.
+    Resumed,
     /// The known leader changed; `None` while there is none.
     LeaderChanged(Option<MemberId>),
     /// Reads of this round or an earlier one are linearizable at `index`.

@@ -34,6 +34,8 @@ pub(super) struct Leaderless {
     /// Durable votes, if this member has campaigned in the present term. They still count while it asks for the pre-votes
     /// of the next term, because a slow disk may take longer than the timeout to store a vote.
     pub(super) votes: Option<BTreeSet<MemberId>>,
+    /// State with which this member may [resume](super::resume) the present term.
+    pub(super) suspended: Option<Leading>,
 }
 
 /// State of elections, of a voter and of a candidate.
@@ -49,7 +51,7 @@ pub(super) struct Election {
     pub(super) has_yielded: bool,
     pub(super) leaderless: Leaderless,
     /// Whether a leader asked for this member's last campaign.
-    was_transfer: bool,
+    pub(super) was_transfer: bool,
     /// Members that granted their pre-vote in this round.
     granted: BTreeSet<MemberId>,
     /// Voters that would elect this follower, since its leader asked it to take over in the present term.
@@ -267,7 +269,7 @@ impl Raft {
     }
 
     /// Asks for pre-votes. This changes no member's term or vote.
-    fn pre_campaign(&mut self, outputs: &mut Vec<Output>) {
+    pub(super) fn pre_campaign(&mut self, outputs: &mut Vec<Output>) {
         self.schedule_retry();
         self.election.has_yielded = false;
         self.role = Role::PreCandidate;
@@ -282,7 +284,7 @@ impl Raft {
 
     fn send_pre_vote_request(&self, to: MemberId, outputs: &mut Vec<Output>) {
         if self.membership().voters.contains(&to) {
-            let request = self.vote_request(true, false);
+            let request = self.vote_request(true, self.is_suspended());
             self.send(to, Body::VoteRequest(request), outputs);
         }
     }
@@ -371,8 +373,12 @@ impl Raft {
         request: VoteRequest,
         outputs: &mut Vec<Output>,
     ) {
-        // The leader has stepped down. Its last heartbeats may have been held up by a gap, and seem recent.
-        if self.leader == Some(from) && request.term > self.hard_state.term {
+        // The leader has stepped down. Its last heartbeats may have been held up by a gap, and seem recent. But a
+        // request to resume may be as late, and its sender may lead again.
+        if self.leader == Some(from)
+            && request.term > self.hard_state.term
+            && !self.is_leader_transfer(&request)
+        {
             self.on_leader_disconnected(outputs);
         }
         if request.pre {
@@ -413,15 +419,17 @@ impl Raft {
     /// Returns whether this pre-candidate insists on its own campaign.
     ///
     /// All followers notice the loss of their leader at once. To avoid split votes, the most complete log goes first,
-    /// then the highest priority, then the highest id. A member that has not won a timeout after the first request of a
-    /// lower rank may be unable to reach a majority, so it gives way to any candidate with a complete log. The time
-    /// before that request does not count: after a gap of all links, every member would give way at once.
+    /// then a suspended leader or a chosen successor, then the highest priority, then the highest id. A member that has
+    /// not won a timeout after the first request of a lower rank may be unable to reach a majority, so it gives way to
+    /// any candidate with a complete log. The time before that request does not count: after a gap of all links, every
+    /// member would give way at once.
     ///
     /// Against a shorter log it then insists only until it has that candidate's pre-vote. Further requests would end each
     /// round of a candidate that may have a majority.
     fn goes_before(&mut self, candidate: MemberId, request: &VoteRequest) -> bool {
-        if (request.last, self.priority(candidate), candidate)
-            > (self.terms.last(), self.priority(self.id), self.id)
+        let rank = |last, is_chosen, id| (last, is_chosen, self.priority(id), id);
+        if rank(request.last, request.transfer, candidate)
+            > rank(self.terms.last(), self.is_suspended(), self.id)
         {
             return false;
         }
@@ -521,7 +529,7 @@ impl Raft {
     }
 
     fn count_pre_votes(&mut self, outputs: &mut Vec<Output>) {
-        if self.membership().is_majority(&self.election.granted) {
+        if self.membership().is_majority(&self.election.granted) && !self.resume(outputs) {
             self.campaign(false, outputs);
         }
     }

@@ -401,6 +401,8 @@ impl Shard {
         self.storage.checkpoints.tick(now);
         self.requests.forwards.tick();
         self.delays.tick(&self.raft, now);
+        self.raft
+            .allow_resumption(self.may_write(Feature::Resumption));
         self.raft.tick(now, &mut self.outputs);
         self.chase_overdue_forwards(now);
         self.tick_renewals(now);

@@ -86,7 +86,7 @@ impl Observer {
                 Body::TimeoutNow => {
                     self.transfer_term = Some(Term(message.term.0.saturating_add(1)));
                 }
-                Body::VoteRequest(request) if request.transfer => {
+                Body::VoteRequest(request) if request.transfer && !request.pre => {
                     self.transfer_term = Some(request.term);
                 }
                 _ => {}
@@ -111,11 +111,11 @@ impl Observer {
         };
         self.is_disconnected = false;
         let last = self.last.replace((leader, term));
-        // The same leader was found again, without an election.
-        if last == self.last {
+        // A follower has found its leader again. A leader's resumption is listed, because its step-down was an outage.
+        if last == self.last && leader != raft.id() {
             return;
         }
-        let is_transfer = self.transfer_term == Some(term);
+        let is_transfer = self.transfer_term == Some(term) && last != self.last;
         let cause = if is_transfer { Cause::Transfer } else { cause };
         // A leader that returns after its step-down has only waited for its followers.
         if cause == Cause::Timeout || cause == Cause::StepDown && leader != raft.id() {

@@ -180,7 +180,7 @@ fn added_just_after_a_failure() {
         block_on(group.wait(|status| {
             let mut status = status.iter().filter_map(|(_, status)| status.as_ref());
             status
-                .all(|status| status.leader != 0 && status.raft_term > before.raft_term)
+                .all(|status| status.leader != 0 && status.raft_index > before.raft_index)
                 .then_some(())
         }));
         group.ctl(leader, "put key again").expect("a put");

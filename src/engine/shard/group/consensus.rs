@@ -44,7 +44,11 @@ impl Shard {
                         self.state.commit(index);
                         self.decide_forwards(index);
                     }
-                    Output::BecameLeader { .. } => self.lead(),
+                    Output::BecameLeader { .. } => {
+                        self.lead();
+                        self.begin_term();
+                    }
+                    Output::Resumed => self.lead(),
                     Output::SteppedDown(why) => {
                         self.notices.push(Notice::SteppedDown(why));
                         self.step_down();
@@ -138,17 +142,20 @@ impl Shard {
         }
     }
 
-    /// The first entries of a term: the no-op that commits what came before, and what this member has
-    /// to say about itself.
+    /// Starts the timers and measurements of a leader.
     fn lead(&mut self) {
         self.delays.lead(&self.raft, self.requests.pending.now);
-        self.requests.closed.clear();
         if self.settings.shard == ShardId::ROOT {
             self.lead_leases();
         } else {
             self.sharding.following.lead(self.requests.pending.now);
         }
-        self.leases.leader_changed(Some(self.raft.term()));
+        self.leases.begin_tenure(self.raft.term());
+    }
+
+    /// Appends the first entries of a term: the no-op that commits earlier entries, and this member's attributes.
+    fn begin_term(&mut self) {
+        self.requests.closed.clear();
         let appended = self.append(&EntryBody::Noop, None);
         let (index, _) = appended.expect("the log has room for an election's entries");
         self.state.append_changes(index, []);

@@ -35,6 +35,8 @@ pub(crate) struct Delays {
 /// Measurements since this member was elected.
 #[derive(Default)]
 struct TermDelays {
+    /// Time of the election or resumption. Responses to earlier heartbeats would measure the outage.
+    began: Instant,
     /// Seconds that have begun.
     seconds: u64,
     next_second: Instant,
@@ -106,6 +108,7 @@ impl Delays {
         let was_silent =
             |&(_, at): &(MemberId, Instant)| now.since(at) >= raft.wanted_timeouts().election;
         self.term = TermDelays {
+            began: now,
             next_second: now,
             next_fall: now + 2 * FALL_INTERVAL,
             replaced: self.contact.take().filter(was_silent),
@@ -131,7 +134,7 @@ impl Delays {
             return;
         }
         let sent = raft.quorum_heartbeat_answered();
-        if sent > self.term.heartbeat {
+        if sent > self.term.heartbeat && sent >= self.term.began {
             self.term.heartbeat = sent;
             self.term.round_trips.add(now.since(sent));
             self.contact = Some((raft.id(), now));

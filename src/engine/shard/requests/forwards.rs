@@ -330,6 +330,10 @@ impl Forwards {
         self.leader_refuses = false;
         self.requests_max = SHARD_FORWARDED_REQUESTS_MAX;
         self.leader_lost = false;
+        // If the same leader returns, no new term decides the forwards that were lost meanwhile.
+        for sent in self.sent.values_mut() {
+            sent.overdue = Instant(0);
+        }
     }
 
     /// Notes that the leader has refused a write without an effect.

@@ -35,7 +35,7 @@ const CHECK_TIMEOUTS: u32 = 2;
 /// Election timeouts without a successful check after which it hands over.
 const STUCK_TIMEOUTS: u32 = 5;
 
-/// State of a leader, for a single term.
+/// State of a leader, until it steps down.
 #[derive(Default)]
 pub(in crate::shard) struct Following {
     leads: bool,

@@ -296,18 +296,21 @@ impl LeaseTimers {
         self.clock.advance(now);
     }
 
-    /// Notes that a member leads in this term, or that no member does. A new leader calls [`Self::lead`] before.
+    /// Notes that another member leads in this term, or that no member does.
     pub(crate) fn leader_changed(&mut self, term: Option<Term>) {
-        let now_ms = self.clock.now_ms();
         match term {
-            None => self.lost_ms = now_ms,
+            None => self.lost_ms = self.clock.now_ms(),
             Some(term) if self.term.is_some_and(|(known, _)| known == term) => {}
-            Some(term) => {
-                let previous = self.term.replace((term, now_ms));
-                self.earlier_term_ms =
-                    previous.map_or(0, |(_, began_ms)| self.lost_ms.saturating_sub(began_ms));
-            }
+            Some(term) => self.begin_tenure(term),
         }
+    }
+
+    /// Notes that a leader has restarted all timers, so a resumed term counts as a new term. That leader calls
+    /// [`Self::lead`] before.
+    pub(crate) fn begin_tenure(&mut self, term: Term) {
+        let previous = self.term.replace((term, self.clock.now_ms()));
+        self.earlier_term_ms =
+            previous.map_or(0, |(_, began_ms)| self.lost_ms.saturating_sub(began_ms));
     }
 
     /// This member leads from now on.

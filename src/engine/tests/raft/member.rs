@@ -455,6 +455,7 @@ impl Member {
                 Output::Rebuilt => self.disk.rebuild = None,
                 Output::Committed(_)
                 | Output::SteppedDown(_)
+                | Output::Resumed
                 | Output::LeaderChanged(_)
                 | Output::ReadReady { .. }
                 | Output::MembershipChanged(_)

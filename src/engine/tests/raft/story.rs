@@ -395,6 +395,7 @@ fn output_text(output: &Output) -> Option<String> {
         Output::ResetLog { base } => format!("begins anew after {}", place(*base)),
         Output::Committed(index) => format!("committed {index}"),
         Output::BecameLeader { term } => format!("leads term {term}"),
+        Output::Resumed => "resumes".into(),
         Output::SteppedDown(why) => format!("steps down: {why:?}"),
         Output::LeaderChanged(Some(leader)) => format!("follows {leader}"),
         Output::LeaderChanged(None) => "knows no leader".into(),

@@ -28,6 +28,7 @@ mod read_mode;
 mod reclaim;
 mod renewals;
 mod responses;
+mod resumption;
 mod space;
 mod stall;
 mod timeouts;

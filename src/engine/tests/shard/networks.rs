@@ -3,7 +3,7 @@
 use std::sync::mpsc;
 use std::time::Duration;
 
-use kontiki_engine::base::{LeaseId, MemberId, Term};
+use kontiki_engine::base::{FeatureLevel, LeaseId, MemberId, Term};
 use kontiki_engine::raft::{Body, Role};
 use kontiki_engine::shard::LeaderLoss;
 use kontiki_engine::shard::event::{
@@ -229,6 +229,31 @@ fn stalled_notice_hides_no_write() {
     }
 }
 
+/// Goal: a leader that resumes its term remembers that a follower may have committed more.
+#[test]
+fn resumption_hides_no_write() {
+    let (mut cluster, leader, follower) = follower_ahead();
+    let (term, commit) = (
+        cluster.term(),
+        cluster.group.member(leader).shard.raft().commit(),
+    );
+    cluster.group.cut_off.insert(follower);
+    cluster.run(1_200);
+    assert_eq!(cluster.group.member(leader).shard.raft().leader(), None);
+    cluster.lose(move |_, _, message| {
+        let PeerMessage::Raft { message, .. } = message else {
+            return false;
+        };
+        if let Body::HeartbeatResponse(response) = &mut message.body {
+            response.matched.durable = commit;
+        }
+        matches!(message.body, Body::AppendResponse(_))
+    });
+    let (stale, _) = cluster.call(leader, get(false));
+    assert!(stale.is_err(), "{stale:?}");
+    assert_eq!((cluster.term(), cluster.group.leader()), (term, leader));
+}
+
 fn watch_from_now() -> Request {
     Request::from(ReadRequest::Changes(ChangesRequest {
         from: i64::MAX,
@@ -408,11 +433,17 @@ fn stalls_on_all_links_depose_one_leader() {
     assert_eq!(cluster.term(), term.map(Term::next));
 }
 
-/// Goal: after a gap of all links, whose messages arrive late as with TCP, one election restores service at once.
+/// Goal: after a gap of all links, whose messages arrive late as with TCP, service returns at once. Only older builds need
+/// an election.
 #[test]
-fn one_election_follows_a_gap() {
+fn service_follows_a_gap() {
+    check_gaps(FeatureLevel::NEWEST, 0);
+    check_gaps(FeatureLevel(11), 1);
+}
+
+fn check_gaps(level: FeatureLevel, elections: u64) {
     for (members, gap_ms) in [(3, 1_300), (3, 3_000), (4, 1_900), (5, 1_900), (5, 4_000)] {
-        let mut cluster = Cluster::start(members, |_| {});
+        let mut cluster = Cluster::start(members, |settings| settings.level = level);
         let term = cluster.term();
         cluster.delay_ms = gap_ms;
         cluster.run(gap_ms - 1);
@@ -423,7 +454,7 @@ fn one_election_follows_a_gap() {
         let (result, ms) = cluster.call(MemberId(1), put("k", "v"));
         result.unwrap();
         assert!(ms < 200, "{ms} ms for {members} members after {gap_ms} ms");
-        assert_eq!(cluster.term(), term.map(Term::next));
+        assert_eq!(cluster.term(), term.map(|term| Term(term.0 + elections)));
     }
 }
 

@@ -12,6 +12,7 @@ use crate::cluster::{Cluster, assert_renewed, renewal};
 use crate::driver::{Driver, put};
 use crate::failover::has_entries;
 use crate::never_true;
+use crate::resumption::suspend_and_resume;
 
 fn start(level: FeatureLevel) -> (Cluster, MemberId, MemberId) {
     let cluster = Cluster::start(3, |settings| settings.level = level);
@@ -72,7 +73,8 @@ fn write_completes_after_a_gap() {
     }
 }
 
-/// Goal: a forward that arrives after its write was sent again has no effect, also after a restart of its sender.
+/// Goal: a forward that arrives after its write was sent again has no effect, also after a restart of its sender
+/// and a resumption of the leader.
 #[test]
 fn late_forward_is_refused() {
     let (mut cluster, leader, follower) = start(FeatureLevel::NEWEST);
@@ -85,6 +87,10 @@ fn late_forward_is_refused() {
         cluster.run(500);
     }
     assert_eq!(late.len(), 2);
+    let term = cluster.term();
+    suspend_and_resume(&mut cluster);
+    cluster.run(10);
+    assert_eq!((cluster.term(), cluster.group.leader()), (term, leader));
     for forward in late {
         cluster.group.deliver(follower, leader, forward);
     }

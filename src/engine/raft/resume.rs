@@ -1,0 +1,71 @@
+//! Resumption: a leader that has lost its quorum leads the same term again, if no election took place meanwhile.
+//!
+//! ```text
+//!         quorum lost                  pre-votes of a majority
+//! Leader -------------> PreCandidate ---------------------------> Leader, in the same term
+//!                            '----------------------------------> Follower of a later term
+//! ```
+//!
+//! A new term needs syncs for its votes, and a commit before its first read or renewal. A hung disk or a backlog of
+//! entries would delay those. A resumed term needs neither.
+//!
+//! The suspended leader keeps its log and all its state of the term. So to consensus it is a leader whose messages were
+//! lost, and safety does not depend on the pre-votes. They only show that a majority is reachable in both directions.
+
+use super::Raft;
+use super::types::{Output, Role, StepDown};
+
+impl Raft {
+    /// Tells whether all members know [`Feature::Resumption`](crate::base::Feature::Resumption).
+    pub fn allow_resumption(&mut self, is_allowed: bool) {
+        self.may_resume = is_allowed;
+    }
+
+    /// Steps down, and schedules the attempts to lead again.
+    pub(super) fn on_quorum_lost(&mut self, outputs: &mut Vec<Output>) {
+        let leading = std::mem::take(&mut self.leading);
+        self.step_down(StepDown::LostQuorum, outputs);
+        if !self.pre_vote {
+            self.reset_election_timeout();
+        } else if self.may_resume {
+            self.election.leaderless.suspended = Some(leading);
+            self.pre_campaign(outputs);
+        } else {
+            self.schedule_retry();
+        }
+    }
+
+    /// Returns whether this member has led the present term, and may resume it.
+    pub(super) fn is_suspended(&self) -> bool {
+        self.election.leaderless.suspended.is_some()
+    }
+
+    /// Leads the present term again. Returns false if this member is not suspended.
+    pub(super) fn resume(&mut self, outputs: &mut Vec<Output>) -> bool {
+        let Some(mut leading) = self.election.leaderless.suspended.take() else {
+            return false;
+        };
+        leading.has_resumed = true;
+        leading.excused = self.now;
+        leading.heartbeat_due = self.now;
+        leading.commit_moved = self.now;
+        // Transfers of checkpoints have ended, and followers may have restarted. Entries in flight may still arrive, so
+        // they are sent again only if the probe of the next heartbeat misses them.
+        for progress in leading.progress.values_mut() {
+            if !progress.is_waiting() {
+                progress.probe_from(progress.next);
+            }
+        }
+        (self.role, self.leading) = (Role::Leader, leading);
+        self.election.was_transfer = false;
+        self.set_leader(Some(self.id), outputs);
+        outputs.push(Output::Resumed);
+        true
+    }
+
+    /// Returns whether this leader has resumed so recently that another member's campaign may have overlapped with that.
+    pub(super) fn has_just_resumed(&self) -> bool {
+        self.leading.has_resumed
+            && self.now.since(self.timing.leader_changed) < self.timeout_ceiling()
+    }
+}

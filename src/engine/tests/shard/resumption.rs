@@ -1,0 +1,144 @@
+//! A leader that has lost its quorum in a gap resumes its term, and needs neither a sync nor a commit for that.
+
+use std::sync::mpsc;
+
+use kontiki_engine::base::{MemberId, Term};
+use kontiki_engine::raft::Body;
+use kontiki_engine::shard::event::{LocalRequest, PeerMessage};
+
+use crate::cluster::{Cluster, assert_renewed, renewal};
+use crate::driver::put;
+use crate::failover::has_entries;
+
+/// The lowest id, which would come last among equal logs.
+const LEADER: MemberId = MemberId(1);
+
+fn start(members: u64) -> Cluster {
+    let mut cluster = Cluster::start(members, |_| {});
+    let (moved, _) = cluster.call(cluster.group.leader(), LocalRequest::MoveLeader(LEADER));
+    moved.unwrap();
+    cluster.grant(10);
+    cluster
+}
+
+/// Holds all messages until the leader has stepped down. Returns them, each with its sender and receiver.
+fn gap(cluster: &mut Cluster) -> Vec<(MemberId, MemberId, PeerMessage)> {
+    let (leader, (hold, held)) = (cluster.group.leader(), mpsc::channel());
+    cluster.lose(move |from, to, message| hold.send((from, to, message.clone())).is_ok());
+    cluster.run(1_500);
+    assert_eq!(cluster.group.member(leader).shard.raft().leader(), None);
+    held.try_iter().collect()
+}
+
+/// Plays a gap whose messages arrive late, as with TCP. Entries are lost.
+pub(crate) fn suspend_and_resume(cluster: &mut Cluster) {
+    for (from, to, message) in gap(cluster) {
+        if !has_entries(&message) {
+            let inbox = cluster.mail.entry(to).or_default();
+            inbox.push_back((0, from, message));
+        }
+    }
+}
+
+fn is_vote_request(message: &PeerMessage) -> bool {
+    matches!(message, PeerMessage::Raft { message, .. } if matches!(message.body, Body::VoteRequest(_)))
+}
+
+fn assert_serves(cluster: &mut Cluster) {
+    for id in [LEADER, MemberId(2)] {
+        assert_renewed(cluster.call(id, renewal()).0);
+        assert_eq!(cluster.version(id, false), 0);
+    }
+}
+
+/// Goal: reads and renewals do not wait for the entries that the leader has appended during the gap.
+#[test]
+fn backlog_delays_no_read_or_renewal() {
+    for members in [3, 5] {
+        let mut cluster = start(members);
+        let write = cluster.group.ask(LEADER, put("k", "v"));
+        suspend_and_resume(&mut cluster);
+        cluster.lose(|_, _, message| has_entries(message));
+        assert_serves(&mut cluster);
+        cluster.heal();
+        cluster.wait(LEADER, write).0.unwrap();
+    }
+}
+
+/// Goal: reads and renewals continue after a gap, although no majority could store a vote.
+#[test]
+fn hung_disk_delays_no_read_or_renewal() {
+    for members in [3, 4] {
+        for hung in [LEADER, MemberId(2)] {
+            let mut cluster = start(members);
+            cluster.group.cut_off.insert(MemberId(3));
+            cluster.group.member(hung).disk_hangs = true;
+            suspend_and_resume(&mut cluster);
+            assert_serves(&mut cluster);
+        }
+    }
+}
+
+/// Goal: requests to resume that a replaced connection delivers late cause no election.
+#[test]
+fn late_requests_depose_no_leader() {
+    let mut cluster = start(3);
+    let term = cluster.term();
+    let mut requests = gap(&mut cluster);
+    requests.retain(|(from, _, message)| *from == LEADER && is_vote_request(message));
+    for _ in 0..2 {
+        for (from, to, request) in requests.clone() {
+            cluster.group.deliver(from, to, request);
+        }
+        cluster.run(150);
+        assert_eq!((cluster.term(), cluster.group.leader()), (term, LEADER));
+    }
+}
+
+/// Goal: a campaign that overlaps with the resumption costs no election timeout.
+#[test]
+fn overlapping_campaign_is_brief() {
+    let mut cluster = start(3);
+    let (term, voter, candidate) = (cluster.term(), MemberId(2), MemberId(3));
+    let mut requests = gap(&mut cluster);
+    requests.retain(|(_, to, message)| *to == voter && is_vote_request(message));
+    cluster.group.member(candidate).disk_hangs = true;
+    for (from, to, request) in requests {
+        cluster.group.deliver(from, to, request);
+    }
+    cluster.run(10);
+    assert_eq!(cluster.term(), term.map(Term::next));
+    let raft = cluster.group.member(voter).shard.raft();
+    assert_eq!(raft.leader(), Some(LEADER));
+    let (result, ms) = cluster.call(voter, put("k", "v"));
+    result.unwrap();
+    // Two rounds of pre-votes: the first tells the voter the new term.
+    assert!(ms < 700, "{ms} ms");
+}
+
+/// Goal: a leader whose links work in one direction only is replaced.
+#[test]
+fn one_direction_is_not_enough() {
+    for is_deaf in [false, true] {
+        let mut cluster = start(3);
+        cluster.lose(move |from, to, _| LEADER == if is_deaf { to } else { from });
+        let (result, ms) = cluster.call(MemberId(2), put("k", "v"));
+        result.unwrap();
+        assert!(ms < 3_000, "{ms} ms");
+        assert_ne!(cluster.group.leader(), LEADER);
+    }
+}
+
+/// Goal: repeated resumptions keep no abandoned lease alive.
+#[test]
+fn abandoned_lease_ends() {
+    let mut cluster = start(3);
+    let term = cluster.term();
+    for _ in 0..20 {
+        suspend_and_resume(&mut cluster);
+        cluster.run(4_000);
+    }
+    assert_eq!(cluster.term(), term);
+    let keyspace = cluster.group.member(LEADER).shard.keyspace();
+    assert_eq!(keyspace.lease_count(), 0);
+}
