@@ -294,7 +294,7 @@ impl Shard {
         steps: &mut Steps,
         effects: &mut Effects,
     ) {
-        if let Some(fence) = &self.group.fence {
+        if let Some(fence) = &mut self.group.fence {
             return group::fence::handle(fence, event, now, effects);
         }
         self.leases.advance(now);

@@ -4,6 +4,9 @@
 //! while it asks the leader for a read index, without counting itself. A response proves that a majority still follows
 //! the leader, whatever the timeouts of either member: this member is outvoted. A follower that lags has not compared
 //! yet, so the driver only sets the state aside, and never deletes it.
+//!
+//! The leader must have led throughout. After a step-down, it could resume its term with a follower that has ended for
+//! the same mismatch, and has just restarted.
 
 use std::time::Duration;
 
@@ -28,24 +31,33 @@ pub(crate) struct Fence {
     /// Time from which each tick sends the request.
     asks_from: Instant,
     ends: Instant,
+    /// Time of the leader's last heartbeat, before any silence longer than `silence_max`.
+    heard: Instant,
+    silence_max: Duration,
     /// Planted defect: a heartbeat passes for a majority.
     trusts_heartbeats: bool,
 }
 
 impl Fence {
     /// Returns the outcome once it is known.
-    fn decide(&self, event: &Event<'_>, now: Instant) -> Option<DivergenceOutcome> {
+    fn decide(&mut self, event: &Event<'_>, now: Instant) -> Option<DivergenceOutcome> {
         match event {
-            Event::Stop => Some(DivergenceOutcome::Stopped),
+            Event::Stop => return Some(DivergenceOutcome::Stopped),
             Event::Peer {
                 from,
                 message: PeerMessage::Raft { message, .. },
                 ..
-            } if *from == self.leader && self.proves_majority(message) => {
-                Some(DivergenceOutcome::Outvoted)
+            } if *from == self.leader && now.since(self.heard) <= self.silence_max => {
+                if self.proves_majority(message) {
+                    return Some(DivergenceOutcome::Outvoted);
+                }
+                if matches!(message.body, Body::Heartbeat(_)) {
+                    self.heard = now;
+                }
             }
-            _ => (now >= self.ends).then_some(DivergenceOutcome::NoMajority),
+            _ => {}
         }
+        (now >= self.ends).then_some(DivergenceOutcome::NoMajority)
     }
 
     fn proves_majority(&self, message: &Message) -> bool {
@@ -91,6 +103,8 @@ impl Shard {
             },
             asks_from: now + span,
             ends: now + 2 * span,
+            heard: now,
+            silence_max: span / 2,
             trusts_heartbeats: self.settings.planted.has(Defect::OutvotedByLeaderAlone),
         });
         self.requests.bulk.reject_all(&mut effects.answers);
@@ -106,7 +120,7 @@ impl Shard {
 
 /// Handles an event of a fenced member.
 pub(in crate::shard) fn handle(
-    fence: &Fence,
+    fence: &mut Fence,
     event: Event<'_>,
     now: Instant,
     effects: &mut Effects,
@@ -147,12 +161,14 @@ mod tests {
     /// Returns the outcome of a message of the leader of term 3, at a time that ends the fence at 12.
     fn outcome(message: Message, now: u64) -> Option<DivergenceOutcome> {
         let (context, standing) = (ReadContext(5), Standing::Rebuilding);
-        let fence = Fence {
+        let mut fence = Fence {
             index: Index(9),
             leader: MemberId(1),
             request: self::message(3, Body::ReadRequest { context, standing }),
             asks_from: Instant(6),
             ends: Instant(12),
+            heard: Instant(6),
+            silence_max: Duration::from_nanos(3),
             trusts_heartbeats: false,
         };
         let event = Event::Peer {
@@ -167,8 +183,8 @@ mod tests {
         fence.decide(&event, Instant(now))
     }
 
-    /// Goal: only the response to its own request outvotes a member. Heartbeats, responses to earlier reads, and those
-    /// of a later term do not.
+    /// Goal: only the response to its own request outvotes a member. Heartbeats, responses to earlier reads, those
+    /// of a later term, and those after a silence do not.
     #[test]
     fn outcomes() {
         use DivergenceOutcome::{NoMajority, Outvoted};
@@ -184,9 +200,10 @@ mod tests {
             digest: None,
         });
         assert_eq!(outcome(message(3, response(5)), 7), Some(Outvoted));
+        assert_eq!(outcome(message(3, response(5)), 10), None);
         assert_eq!(outcome(message(3, response(4)), 7), None);
         assert_eq!(outcome(message(4, response(5)), 7), None);
-        assert_eq!(outcome(message(3, heartbeat.clone()), 11), None);
+        assert_eq!(outcome(message(3, heartbeat.clone()), 7), None);
         assert_eq!(outcome(message(3, heartbeat), 12), Some(NoMajority));
     }
 }
