@@ -32,6 +32,8 @@ pub(super) struct Leading {
     /// End of a time in which followers could not respond in time: this leader was paused, or its heartbeats were slower.
     pub(super) excused: Instant,
     pub(super) has_resumed: bool,
+    /// Highest index that could not be read from the log.
+    unreadable: Index,
     pub(super) transfer: Option<Transfer>,
     /// Members that were asked to take over and did not. Others are asked first.
     pub(super) declined: BTreeSet<MemberId>,
@@ -108,8 +110,9 @@ impl Raft {
         }
     }
 
-    /// Notes that the entries that a follower needs are damaged on disk. The follower gets a checkpoint instead.
-    pub fn log_unreadable(&mut self, to: MemberId, outputs: &mut Vec<Output>) {
+    /// Notes that an entry that a follower needs is damaged on disk. The follower gets a checkpoint instead.
+    pub fn log_unreadable(&mut self, to: MemberId, index: Index, outputs: &mut Vec<Output>) {
+        self.leading.unreadable = self.leading.unreadable.max(index);
         if let Some(progress) = self.leading.progress.get_mut(&to)
             && progress.state != ProgressState::Checkpoint
         {
@@ -160,6 +163,10 @@ impl Raft {
         }
         if self.has_stalled_links() {
             return self.step_down(StepDown::EntriesStalled, outputs);
+        }
+        // A checkpoint can replace that entry only after its commit.
+        if self.leading.unreadable > self.hard_state.commit && self.is_commit_stalled() {
+            return self.step_down(StepDown::EntryUnreadable, outputs);
         }
         self.abandon_expired_transfer(outputs);
         if self.leading.heartbeat_due <= self.now {

@@ -70,6 +70,8 @@ pub enum StepDown {
         "entries do not reach the followers, although heartbeats do: check the MTU of this member's links"
     )]
     EntriesStalled,
+    #[error("an uncommitted log entry is unreadable or corrupt: check this member's disk")]
+    EntryUnreadable,
 }
 
 /// Reason to drop the messages of a sender.

@@ -211,7 +211,7 @@ impl Shard {
         self.storage.checkpoints.log_unreadable(index);
         self.damage_found();
         self.group.sending.forget(to);
-        self.raft.log_unreadable(to, &mut self.outputs);
+        self.raft.log_unreadable(to, index, &mut self.outputs);
     }
 
     /// Takes a forward, its response, or an append of the known leader without the upkeep of [`Shard::handle`], and returns any

@@ -727,6 +727,30 @@ fn a_damaged_segment_is_not_read_for_ever() {
     assert_caught_up(&mut group, late);
 }
 
+/// Goal: a leader that cannot read an uncommitted entry makes way, and the write completes under its successor.
+#[test]
+fn unreadable_uncommitted_entry_ends_leadership() {
+    let mut group = Group::start(3, 0);
+    let (leader, value) = (group.leader(), "this value rots");
+    group.cut_off.insert(leader);
+    let write = group.ask(leader, put("k", value));
+    group.run(Duration::from_millis(100));
+    for bytes in group.member(leader).disk.segments.values_mut() {
+        if let Some(at) = bytes
+            .windows(value.len())
+            .position(|it| it == value.as_bytes())
+        {
+            bytes[at] ^= 4;
+        }
+    }
+    group.cut_off.clear();
+    group.run(Duration::from_secs(5));
+    assert_ne!(group.leader(), leader);
+    let (_, result) = group.member(leader).take(write).expect("answered");
+    result.expect("written");
+    group.assert_same();
+}
+
 /// Goal: while a leader's disk is slow to read, messages to the follower that waits for it do not pile up.
 #[test]
 fn slow_reads_do_not_pile_up() {
