@@ -79,16 +79,17 @@ fn hung_disk_delays_no_read_or_renewal() {
     }
 }
 
-/// Goal: requests to resume that a replaced connection delivers late cause no election.
+/// Goal: requests to resume that a replaced connection delivers late cost no follower its leader.
 #[test]
 fn late_requests_depose_no_leader() {
     let mut cluster = start(3);
     let term = cluster.term();
     let mut requests = gap(&mut cluster);
     requests.retain(|(from, _, message)| *from == LEADER && is_vote_request(message));
-    for _ in 0..2 {
+    for known in [None, Some(LEADER)] {
         for (from, to, request) in requests.clone() {
             cluster.group.deliver(from, to, request);
+            assert_eq!(cluster.group.member(to).shard.raft().leader(), known);
         }
         cluster.run(150);
         assert_eq!((cluster.term(), cluster.group.leader()), (term, LEADER));
