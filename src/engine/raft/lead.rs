@@ -33,7 +33,7 @@ pub(super) struct Leading {
     pub(super) excused: Instant,
     pub(super) has_resumed: bool,
     /// Highest index that could not be read from the log.
-    unreadable: Index,
+    pub(super) unreadable: Index,
     pub(super) transfer: Option<Transfer>,
     /// Members that were asked to take over and did not. Others are asked first.
     pub(super) declined: BTreeSet<MemberId>,
@@ -164,8 +164,7 @@ impl Raft {
         if self.has_stalled_links() {
             return self.step_down(StepDown::EntriesStalled, outputs);
         }
-        // A checkpoint can replace that entry only after its commit.
-        if self.leading.unreadable > self.hard_state.commit && self.is_commit_stalled() {
+        if self.is_blocked_by_own_log() {
             return self.step_down(StepDown::EntryUnreadable, outputs);
         }
         self.abandon_expired_transfer(outputs);

@@ -204,6 +204,15 @@ impl Raft {
         self.membership().is_majority(&starved)
     }
 
+    /// Returns whether this leader should make way, because commits wait for an entry that it cannot read. No checkpoint
+    /// holds an uncommitted entry. If the other voters are no majority, this leader can at least answer reads.
+    pub(super) fn is_blocked_by_own_log(&self) -> bool {
+        let others = || self.active_voters().map(|(id, _)| id).collect();
+        self.leading.unreadable > self.hard_state.commit
+            && self.is_commit_stalled()
+            && self.membership().is_majority(&others())
+    }
+
     /// Returns the best of the recently active voters. A voter that
     /// declined comes last: asked each time, it would keep leadership here for ever. Once all have declined, all are
     /// asked again.

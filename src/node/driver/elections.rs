@@ -55,7 +55,7 @@ pub enum Cause {
     Disconnect,
     /// The election timeout has passed, here or at another member.
     Timeout,
-    /// This member was the leader, and lost its majority or its disk stalled.
+    /// This member was the leader, and lost its majority, or its disk stalled or failed.
     StepDown,
 }
 

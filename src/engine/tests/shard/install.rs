@@ -727,11 +727,13 @@ fn a_damaged_segment_is_not_read_for_ever() {
     assert_caught_up(&mut group, late);
 }
 
-/// Goal: a leader that cannot read an uncommitted entry makes way, and the write completes under its successor.
+/// Goal: a leader that cannot read an uncommitted entry makes way once the others can elect a successor, and the write
+/// completes.
 #[test]
 fn unreadable_uncommitted_entry_ends_leadership() {
     let mut group = Group::start(3, 0);
     let (leader, value) = (group.leader(), "this value rots");
+    group.cut_off.insert(group.followers()[0]);
     group.cut_off.insert(leader);
     let write = group.ask(leader, put("k", value));
     group.run(Duration::from_millis(100));
@@ -743,8 +745,11 @@ fn unreadable_uncommitted_entry_ends_leadership() {
             bytes[at] ^= 4;
         }
     }
+    group.cut_off.remove(&leader);
+    group.run(Duration::from_secs(2));
+    assert_eq!(group.leader(), leader);
     group.cut_off.clear();
-    group.run(Duration::from_secs(5));
+    group.run(Duration::from_secs(4));
     assert_ne!(group.leader(), leader);
     let (_, result) = group.member(leader).take(write).expect("answered");
     result.expect("written");

@@ -111,7 +111,7 @@ function elections(state) {
       transfer: `${previous} handed over`,
       disconnect: `The connection to ${previous} was closed`,
       timeout: `${previous} was silent for an election timeout`,
-      step_down: `${previous} lost its majority, or its disk stalled`,
+      step_down: `${previous} lost its majority, or its disk stalled or failed`,
     };
     const time = new Date(election.time_ms).toLocaleString("en", {
       dateStyle: "medium",
