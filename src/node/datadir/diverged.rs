@@ -22,8 +22,9 @@ pub(crate) fn end(log_directory: &Path, reason: EndReason, outcome: DivergenceOu
     let remedy = match outcome {
         DivergenceOutcome::Stopped => "This member was told to stop, and keeps its data",
         DivergenceOutcome::NoMajority => {
-            "No majority follows that leader, so this member keeps its data. Stop that leader, start the other \
-             members, and then restart that leader"
+            "This member could not confirm that a majority follows that leader, and keeps its data. If the cluster \
+             still serves, restart this member. Otherwise stop that leader, start the other members, and then \
+             restart that leader"
         }
         // The earlier files are never replaced: a member that diverges twice has a fault that no rebuild fixes.
         DivergenceOutcome::Outvoted if may_exist(&log_directory.join(ASIDE)) => {

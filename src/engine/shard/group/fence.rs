@@ -31,7 +31,7 @@ pub(crate) struct Fence {
     /// Time from which each tick sends the request.
     asks_from: Instant,
     ends: Instant,
-    /// Time of the leader's last heartbeat, before any silence longer than `silence_max`.
+    /// Time of the leader's last heartbeat, before any silence of `silence_max`.
     heard: Instant,
     silence_max: Duration,
     /// Planted defect: a heartbeat passes for a majority.
@@ -47,12 +47,15 @@ impl Fence {
                 from,
                 message: PeerMessage::Raft { message, .. },
                 ..
-            } if *from == self.leader && now.since(self.heard) <= self.silence_max => {
+            } if *from == self.leader && now.since(self.heard) < self.silence_max => {
                 if self.proves_majority(message) {
                     return Some(DivergenceOutcome::Outvoted);
                 }
-                if matches!(message.body, Body::Heartbeat(_)) {
-                    self.heard = now;
+                match message.body {
+                    Body::Heartbeat(_) => self.heard = now,
+                    // The leader has stepped down.
+                    Body::VoteRequest(_) => self.silence_max = Duration::ZERO,
+                    _ => {}
                 }
             }
             _ => {}
@@ -148,7 +151,7 @@ pub(in crate::shard) fn handle(
 mod tests {
     use super::*;
     use crate::base::{FeatureLevel, Incarnation, Term};
-    use crate::raft::Heartbeat;
+    use crate::raft::{Heartbeat, Position, VoteRequest};
 
     fn message(term: u64, body: Body) -> Message {
         Message {
@@ -158,19 +161,26 @@ mod tests {
         }
     }
 
-    /// Returns the outcome of a message of the leader of term 3, at a time that ends the fence at 12.
     fn outcome(message: Message, now: u64) -> Option<DivergenceOutcome> {
+        decide(&mut fence(), message, now)
+    }
+
+    /// Returns a fence against the leader of term 3.
+    fn fence() -> Fence {
         let (context, standing) = (ReadContext(5), Standing::Rebuilding);
-        let mut fence = Fence {
+        Fence {
             index: Index(9),
             leader: MemberId(1),
-            request: self::message(3, Body::ReadRequest { context, standing }),
+            request: message(3, Body::ReadRequest { context, standing }),
             asks_from: Instant(6),
             ends: Instant(12),
             heard: Instant(6),
             silence_max: Duration::from_nanos(3),
             trusts_heartbeats: false,
-        };
+        }
+    }
+
+    fn decide(fence: &mut Fence, message: Message, now: u64) -> Option<DivergenceOutcome> {
         let event = Event::Peer {
             from: MemberId(1),
             incarnation: Incarnation(1),
@@ -184,7 +194,7 @@ mod tests {
     }
 
     /// Goal: only the response to its own request outvotes a member. Heartbeats, responses to earlier reads, those
-    /// of a later term, and those after a silence do not.
+    /// of a later term, and those after a silence or a step-down do not.
     #[test]
     fn outcomes() {
         use DivergenceOutcome::{NoMajority, Outvoted};
@@ -205,5 +215,19 @@ mod tests {
         assert_eq!(outcome(message(4, response(5)), 7), None);
         assert_eq!(outcome(message(3, heartbeat.clone()), 7), None);
         assert_eq!(outcome(message(3, heartbeat), 12), Some(NoMajority));
+
+        let mut fence = fence();
+        let resumption = Body::VoteRequest(VoteRequest {
+            pre: true,
+            term: Term(4),
+            last: Position {
+                term: Term(3),
+                index: Index(9),
+            },
+            transfer: true,
+        });
+        for body in [resumption, response(5)] {
+            assert_eq!(decide(&mut fence, message(3, body), 7), None);
+        }
     }
 }
