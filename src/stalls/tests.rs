@@ -259,6 +259,17 @@ fn pause_without_calls() {
     assert!(advice.starts_with("Any clients of m3 waited up to 600 ms for a pause of m3"));
 }
 
+/// Goal: the slow calls are among the counted ones, also before a member's first second has ended.
+#[test]
+fn calls_of_the_first_second() {
+    let mut retained = Retained::new(0);
+    retained.add_call(call(2, 400, executing(8)));
+    let mut timeline = Timeline::default();
+    timeline.add(retained.recording(500_000, SECONDS_MAX), 0);
+    let summary = timeline.summary(500_000);
+    assert_eq!((summary.slow_calls, summary.calls), (1, 2));
+}
+
 /// Goal: the summary weighs calls by their counts up to one percent, and the list of stalls has no consequences.
 #[test]
 fn summarises() {
