@@ -7,13 +7,14 @@
 //! ```
 //!
 //! A new term needs syncs for its votes, and a commit before its first read or renewal. A hung disk or a backlog of
-//! entries would delay those. A resumed term needs neither.
+//! entries would delay those. A resumed term repeats neither.
 //!
 //! The suspended leader keeps its log and all its state of the term. So to consensus it is a leader whose messages were
 //! lost, and safety does not depend on the pre-votes. They only show that a majority is reachable in both directions.
 
 use super::Raft;
 use super::types::{Output, Role, StepDown};
+use crate::base::Index;
 
 impl Raft {
     /// Tells whether all members know [`Feature::Resumption`](crate::base::Feature::Resumption).
@@ -49,9 +50,11 @@ impl Raft {
         leading.excused = self.now;
         leading.heartbeat_due = self.now;
         leading.commit_moved = self.now;
-        // Transfers of checkpoints have ended, and followers may have restarted. Entries in flight may still arrive, so
-        // they are sent again only if the probe of the next heartbeat misses them.
         for progress in leading.progress.values_mut() {
+            // As in a new term, a follower that has lost acknowledged entries gets them again. The majority may need it.
+            (progress.matched, progress.lost_entries) = (Index(0), false);
+            // Transfers of checkpoints have ended, and followers may have restarted. Entries in flight may still arrive,
+            // so they are sent again only if the probe of the next heartbeat misses them.
             if !progress.is_waiting() {
                 progress.probe_from(progress.next);
             }
