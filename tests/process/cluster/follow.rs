@@ -11,7 +11,7 @@ use kontiki_harness::client::block_on;
 use kontiki_harness::messages::{KeyValue, RANGE, RangeRequest, RangeResponse};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::cluster::group::{Group, program, put, wait_for, wait_for_text};
+use crate::cluster::group::{Group, client_command, program, put, wait_for, wait_for_text};
 
 pub(super) struct Follower {
     child: Child,
@@ -29,9 +29,8 @@ impl Follower {
     fn of(source: &Group, flags: &[&str]) -> Follower {
         let log = source.home().join(format!("{}.log", fastrand::u64(..)));
         let file = File::create(&log).expect("a log");
-        let child = Command::new(program())
+        let child = client_command()
             .args(["backup", "--follow", "--segment-interval=20ms"])
-            .args(["--command-timeout=60s", "--dial-timeout=60s"])
             .arg(archive(source))
             .args(flags)
             .stdout(file.try_clone().expect("a second handle"))

@@ -121,8 +121,8 @@ impl Group {
     /// Runs `kontiki ctl` at a member. Returns the output, or all that it said after an error.
     pub(crate) fn ctl(&self, member: usize, words: &str) -> Result<String, String> {
         let address = self.options[member].client_address();
-        let output = Command::new(program())
-            .args(["ctl", "--command-timeout=60s", "--dial-timeout=60s"])
+        let output = client_command()
+            .arg("ctl")
             .arg(format!("--endpoints={address}"))
             .args(words.split(' '))
             .output()
@@ -230,6 +230,17 @@ pub(crate) fn program() -> PathBuf {
     std::env::var_os("KONTIKI_BIN")
         .unwrap_or_else(|| env!("CARGO_BIN_EXE_kontiki").into())
         .into()
+}
+
+/// The binary under test, whose calls wait for [`TIME_MAX`] unless a flag says otherwise. On a busy machine, one login
+/// of a debug build can take longer than the default timeout.
+pub(crate) fn client_command() -> Command {
+    let timeout = format!("{}s", TIME_MAX.as_secs());
+    let mut command = Command::new(program());
+    command
+        .env("ETCDCTL_COMMAND_TIMEOUT", &timeout)
+        .env("ETCDCTL_DIAL_TIMEOUT", &timeout);
+    command
 }
 
 /// Puts one value and gives its revision.

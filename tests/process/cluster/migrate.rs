@@ -11,7 +11,7 @@ use kontiki_harness::client::block_on;
 use kontiki_harness::messages::request_op::Request;
 use kontiki_harness::messages::*;
 
-use crate::cluster::group::{Group, eventually, program, wait_for_text};
+use crate::cluster::group::{Group, client_command, eventually, wait_for_text};
 
 mod mismatch;
 
@@ -74,9 +74,9 @@ impl Migration {
     /// A word `--from=...` replaces the source's address, and `--from=` omits the flag.
     fn command(&self, words: &str) -> Command {
         let from = format!("--from={}", self.source.addresses()[0]);
-        let mut command = Command::new(program());
+        let mut command = client_command();
         command
-            .args(["migrate", "--command-timeout=60s", "--dial-timeout=60s"])
+            .arg("migrate")
             .args((!words.contains("--from=")).then_some(from))
             .arg(format!("--endpoints={}", self.copy.addresses()[0]))
             .args(words.split(' ').filter(|word| *word != "--from="));

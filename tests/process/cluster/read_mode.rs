@@ -1,12 +1,11 @@
 //! `kontiki read-mode`: on what linearizable reads rest, shown and changed for a cluster that runs.
 
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use kontiki_harness::client::block_on;
 use rustix::process::Signal;
 
-use crate::cluster::group::{Group, TIME_MAX, get, program, put};
+use crate::cluster::group::{Group, TIME_MAX, client_command, get, put};
 
 /// Far longer than a leader needs that asks nobody, far shorter than the election timeout.
 const ALONE: Duration = Duration::from_millis(700);
@@ -16,7 +15,7 @@ impl Group {
     fn read_mode(&self, wanted: Option<&str>, members: &[usize]) -> Vec<String> {
         let endpoint = |member: &usize| self.options[*member].client_address().to_string();
         let endpoints: Vec<String> = members.iter().map(endpoint).collect();
-        let output = Command::new(program())
+        let output = client_command()
             .arg("read-mode")
             .args(wanted)
             .arg(format!("--endpoints={}", endpoints.join(",")))
@@ -142,13 +141,11 @@ fn variables_of_etcdctl() {
     }
     let address = group.addresses()[0].to_string();
     let check = |words: &str, endpoints: &str, expected: &str| {
-        let output = Command::new(program())
+        let output = client_command()
             .current_dir(group.home())
             .env("ETCDCTL_ENDPOINTS", endpoints)
             .env("ETCDCTL_USER", "root")
             .env("ETCDCTL_PASSWORD", "secret")
-            .env("ETCDCTL_COMMAND_TIMEOUT", "60s")
-            .env("ETCDCTL_DIAL_TIMEOUT", "60s")
             .args(words.split(' '))
             .output()
             .expect("it ends");

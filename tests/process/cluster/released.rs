@@ -3,7 +3,6 @@
 //! An archive is named for the commit that wrote it. A new one comes with each release whose format differs.
 
 use std::path::Path;
-use std::process::Command;
 use std::sync::Arc;
 
 use kontiki_harness::client::{CallError, block_on};
@@ -14,7 +13,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 
 use crate::cluster::follow::{Follower, files};
-use crate::cluster::group::{Group, eventually, program, put};
+use crate::cluster::group::{Group, client_command, eventually, put};
 
 /// Members of an archive: name, directory and peer port. The port is part of the data, as other members know it. No
 /// other test takes it.
@@ -56,8 +55,7 @@ fn restore(archive: &str, snapshot: &str, flags: &[&str]) -> Group {
 
 /// Runs the program in the directory of an archive. Returns the output, or all that it printed after an error.
 fn run(group: &Group, words: &str) -> Result<String, String> {
-    let mut command = Command::new(program());
-    let output = command
+    let output = client_command()
         .current_dir(group.home())
         .args(words.split(' '))
         .output()
@@ -87,8 +85,8 @@ fn restore_saved(group: &Group, name: &str, flags: &[&str]) -> Group {
 /// Like [`run`], for a command that calls a member as root and must succeed.
 fn run_as_root(group: &Group, member: usize, words: &str) -> String {
     let address = group.options[member].client_address();
-    let flags = "--user=root:rootpw --command-timeout=60s --dial-timeout=60s";
-    run(group, &format!("{words} {flags} --endpoints={address}")).expect(words)
+    let line = format!("{words} --user=root:rootpw --endpoints={address}");
+    run(group, &line).expect(words)
 }
 
 /// Asserts that a member has the heartbeat interval and the election timeout of `kontiki timeouts set`.

@@ -1,10 +1,8 @@
 //! `kontiki timeouts`, `kontiki tune --apply` and `--leader-priority` on a running cluster.
 
-use std::process::Command;
-
 use kontiki_harness::client::block_on;
 
-use crate::cluster::group::{Group, program};
+use crate::cluster::group::{Group, client_command};
 
 impl Group {
     /// Sets timeouts that neither a paused member nor a busy machine reaches.
@@ -21,7 +19,7 @@ impl Group {
             .iter()
             .map(|options| options.client_address().to_string())
             .collect();
-        let output = Command::new(program())
+        let output = client_command()
             .args(line.split(' '))
             .env("ETCDCTL_ENDPOINTS", endpoints.join(","))
             .output()
@@ -163,7 +161,6 @@ fn tune_needs_one_cluster() {
     let [mut ours, theirs] = groups;
     ours.options.push(theirs.options[0].clone());
     ours.servers.push(None);
-    let line = "tune --dial-timeout=60s --command-timeout=60s";
-    let errors = ours.command(line).unwrap_err();
+    let errors = ours.command("tune").unwrap_err();
     assert!(errors.contains("belong to different clusters"), "{errors}");
 }

@@ -2,10 +2,9 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
 use super::{Follower, archive, ctl, files, restore, restored, single};
-use crate::cluster::group::{Group, program};
+use crate::cluster::group::{Group, client_command};
 
 /// Starts the member again on a backup, or without any data.
 fn replace(source: &mut Group, backup: Option<&Path>) {
@@ -24,14 +23,8 @@ fn series_keeps_other_histories() {
     let mut source = single("series", &[]);
     let series = source.home().join("series");
     let back_up = |flag: &str, count: usize| {
-        let mut command = Command::new(program());
-        command.args([
-            "backup",
-            "--keep=1",
-            "--command-timeout=60s",
-            "--dial-timeout=60s",
-            flag,
-        ]);
+        let mut command = client_command();
+        command.args(["backup", "--keep=1", flag]);
         let output = command.arg(&series).output().expect("it runs");
         assert!(output.status.success(), "{output:?}");
         assert_eq!(files(&series, "Z").len(), count, "{output:?}");
