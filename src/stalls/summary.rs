@@ -55,7 +55,7 @@ impl Timeline {
     pub fn summary(&self, now_us: i64) -> Summary {
         let (mut calls, mut kept) = (0_u64, Vec::new());
         for (id, member) in &self.members {
-            // The count lacks the running second, whose slow calls are known already.
+            // `call_count` leaves out the current second, but the slow calls include it.
             let slow = member.calls.all.iter().map(|call| u64::from(call.count));
             calls = calls.saturating_add(member.call_count.max(slow.sum()));
             kept.extend(member.calls.all.iter().map(|call| (*id, call)));
