@@ -66,8 +66,10 @@ impl Raft {
         true
     }
 
-    /// Returns whether this leader has resumed so recently that another member's campaign may have overlapped with that.
-    pub(super) fn has_just_resumed(&self) -> bool {
+    /// Returns whether this leader has resumed within a timeout. Another member may still be campaigning, and running
+    /// followers may not have responded yet.
+    #[must_use]
+    pub fn has_just_resumed(&self) -> bool {
         self.leading.has_resumed
             && self.now.since(self.timing.leader_changed) < self.timeout_ceiling()
     }

@@ -7,7 +7,7 @@ use super::pending::RequestKey;
 use crate::base::Instant;
 use crate::raft::Change;
 use crate::shard::Shard;
-use crate::shard::event::MembershipRequest;
+use crate::shard::event::{MembershipRefusal, MembershipRequest, Refusal};
 
 /// Roll call in progress.
 #[derive(Clone, Copy, Debug)]
@@ -28,6 +28,10 @@ pub(super) enum Attendance {
 impl Shard {
     /// Begins or continues the roll call for a request. Consensus must be ready for a change.
     pub(super) fn call_roll(&mut self, key: RequestKey, request: &MembershipRequest) -> Attendance {
+        // What a leader has heard before its resumption is too old to reject a request.
+        if self.raft.has_just_resumed() && self.lacks_responses(request) {
+            return Attendance::Pending;
+        }
         let Some(change) = self.change_of_voters(request) else {
             return Attendance::Enough;
         };
@@ -49,6 +53,15 @@ impl Shard {
             members.roll_call = Some(call);
             Attendance::Pending
         }
+    }
+
+    /// Returns whether a request would be rejected because followers have not responded, or a learner is behind.
+    fn lacks_responses(&self, request: &MembershipRequest) -> bool {
+        use MembershipRefusal::{LearnerNotReady, Unhealthy};
+        matches!(
+            self.check_change(request),
+            Err(Refusal::Membership(Unhealthy | LearnerNotReady))
+        )
     }
 
     /// Returns the change of the voters that a request makes, if it needs proof. Other checks reject a request at once.

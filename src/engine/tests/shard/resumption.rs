@@ -4,11 +4,14 @@ use std::sync::mpsc;
 
 use kontiki_engine::base::{MemberId, Term};
 use kontiki_engine::raft::Body;
-use kontiki_engine::shard::event::{LocalRequest, PeerMessage};
+use kontiki_engine::shard::event::{
+    LocalRequest, MembershipRefusal, MembershipRequest, PeerMessage, Refusal,
+};
 
 use crate::cluster::{Cluster, assert_renewed, renewal};
 use crate::driver::put;
 use crate::failover::has_entries;
+use crate::members::add;
 
 /// The lowest id, which would come last among equal logs.
 const LEADER: MemberId = MemberId(1);
@@ -128,6 +131,41 @@ fn one_direction_is_not_enough() {
         assert!(ms < 3_000, "{ms} ms");
         assert_ne!(cluster.group.leader(), LEADER);
     }
+}
+
+/// Asks for a change during a gap, in a cluster whose member 4 is a learner. Returns the result after the resumption.
+fn change_in_gap(change: MembershipRequest, does_learner_return: bool) -> Result<(), Refusal> {
+    let mut cluster = start(3);
+    cluster.call(LEADER, add(4, true)).0.unwrap();
+    cluster.group.join(4);
+    for driver in cluster.group.members.values_mut() {
+        driver.may_end = true;
+    }
+    cluster.run(2_000);
+    cluster.lose(|_, _, _| true);
+    let asked = cluster.group.ask(LEADER, change.into());
+    gap(&mut cluster);
+    cluster.heal();
+    if !does_learner_return {
+        cluster.group.cut_off.insert(MemberId(4));
+    }
+    cluster.wait(LEADER, asked).0.map(drop)
+}
+
+/// Goal: a change of the members that has waited through a gap is judged by the responses after the resumption.
+#[test]
+fn change_waits_for_responses() {
+    let promote = MembershipRequest::Promote(MemberId(4));
+    for change in [
+        promote.clone(),
+        add(5, false),
+        MembershipRequest::Remove(LEADER),
+        MembershipRequest::Remove(MemberId(2)),
+    ] {
+        assert_eq!(change_in_gap(change.clone(), true), Ok(()), "{change:?}");
+    }
+    let refusal = MembershipRefusal::LearnerNotReady.into();
+    assert_eq!(change_in_gap(promote, false), Err(refusal));
 }
 
 /// Goal: repeated resumptions keep no abandoned lease alive.
