@@ -105,12 +105,10 @@ static void *control(void *unused) {
 }
 
 // Makes prctl(PR_GET_AUXV) fail. It would give rustix the address of the vDSO, which valgrind has unmapped.
-// Makes setpriority fail too. At their lower priority, TLS handshakes time out under valgrind on a busy machine.
 static void refuse_calls(void) {
     const unsigned get_auxv = 0x41555856;
     struct sock_filter filter[] = {
         BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, nr)),
-        BPF_JUMP(BPF_JMP | BPF_JEQ, SYS_setpriority, 3, 0),
         BPF_JUMP(BPF_JMP | BPF_JEQ, SYS_prctl, 0, 3),
         BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, args[0])),
         BPF_JUMP(BPF_JMP | BPF_JEQ, get_auxv, 0, 1),

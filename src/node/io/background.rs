@@ -2,7 +2,7 @@
 //!
 //! A thread inherits the CPU of the thread that starts it. Started by a pinned core, it would share the core's CPU and
 //! delay its turns by milliseconds. So every background thread starts here: it may run on the CPUs that placement has
-//! chosen, except that of the core that starts it if there is another.
+//! chosen. Most avoid that of the core that starts them, if there is another.
 
 use std::io;
 use std::sync::OnceLock;
@@ -16,6 +16,9 @@ use super::mailbox::mailbox;
 /// The CPUs of this process before any thread was pinned.
 static ALLOWED: OnceLock<CpuSet> = OnceLock::new();
 
+/// Their number, or a container's quota if that is lower.
+static CPU_COUNT: OnceLock<usize> = OnceLock::new();
+
 /// The CPUs of background threads, once they are confined.
 static CONFINED: OnceLock<CpuSet> = OnceLock::new();
 
@@ -24,6 +27,7 @@ pub fn remember_cpus() {
     if let Ok(allowed) = sched_getaffinity(None) {
         ALLOWED.get_or_init(|| allowed);
     }
+    CPU_COUNT.get_or_init(|| std::thread::available_parallelism().map_or(1, usize::from));
 }
 
 /// Confines all present threads and all later background threads to `cpus`. Must be called before the first core starts.
@@ -50,9 +54,9 @@ pub fn confine(cpus: &[usize]) {
     }
 }
 
-/// Returns the number of CPUs of this process.
+/// Returns the number of CPUs that this process can keep busy.
 pub(crate) fn cpu_count() -> usize {
-    ALLOWED.get().map_or(1, |allowed| allowed.count() as usize)
+    CPU_COUNT.get().copied().unwrap_or(1)
 }
 
 /// Starts a thread that is not pinned and avoids the CPU of the core that starts it.
@@ -63,9 +67,24 @@ pub fn spawn_background(
     name: &str,
     work: impl FnOnce() + Send + 'static,
 ) -> io::Result<JoinHandle<()>> {
+    spawn(name, OwnCpu::Avoided, work)
+}
+
+/// Whether a thread may run on the CPU of the core that starts it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OwnCpu {
+    Avoided,
+    Shared,
+}
+
+pub(super) fn spawn(
+    name: &str,
+    own_cpu: OwnCpu,
+    work: impl FnOnce() + Send + 'static,
+) -> io::Result<JoinHandle<()>> {
     let allowed = CONFINED.get().or_else(|| ALLOWED.get());
     let cpus = allowed.map(|allowed| match sched_getaffinity(None) {
-        Ok(own) if own.count() == 1 => background_cpus(allowed, &own),
+        Ok(own) if own.count() == 1 && own_cpu == OwnCpu::Avoided => background_cpus(allowed, &own),
         _ => *allowed,
     });
     Builder::new().name(name.into()).spawn(move || {

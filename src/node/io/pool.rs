@@ -1,18 +1,16 @@
 //! Pools of background threads, for work that needs milliseconds of CPU: hashes of passwords, handshakes, JSON.
 //!
 //! Each kind of work has a pool of its own, so that a flood of one kind does not delay the others. The threads start with
-//! the first job, and by default yield the CPU to the cores.
+//! the first job. There is one for each CPU, with the priority of the cores: a lower share would let logins and handshakes
+//! time out beside other busy processes.
 
 use std::sync::{Arc, OnceLock};
 
 use crossbeam::channel::{Sender, TrySendError, bounded};
 use kontiki_engine::base::limits::{POOL_JOBS_MAX, POOL_THREADS_MAX};
 
-use super::background::{cpu_count, spawn_background};
+use super::background::{OwnCpu, cpu_count, spawn};
 use super::mailbox::{Receiver, mailbox};
-
-/// Beside a busy core, a thread with this niceness gets a quarter of the CPU.
-const NICENESS: i32 = 5;
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -20,7 +18,7 @@ type Job = Box<dyn FnOnce() + Send>;
 #[derive(Debug)]
 pub struct Pool {
     name: &'static str,
-    niceness: i32,
+    own_cpu: OwnCpu,
     jobs: OnceLock<Sender<Job>>,
 }
 
@@ -32,19 +30,19 @@ pub struct PoolBusy;
 impl Pool {
     #[must_use]
     pub const fn new(name: &'static str) -> Pool {
-        Pool::with_niceness(name, NICENESS)
+        Pool::with_own_cpu(name, OwnCpu::Shared)
     }
 
-    pub(crate) const fn with_niceness(name: &'static str, niceness: i32) -> Pool {
+    pub(crate) const fn with_own_cpu(name: &'static str, own_cpu: OwnCpu) -> Pool {
         Pool {
             name,
-            niceness,
+            own_cpu,
             jobs: OnceLock::new(),
         }
     }
 
     pub(crate) fn thread_count() -> usize {
-        (cpu_count() / 2).clamp(1, POOL_THREADS_MAX)
+        cpu_count().min(POOL_THREADS_MAX)
     }
 
     /// Runs `work` on a thread of the pool. If the future is dropped before the work begins, the work is freed at once.
@@ -92,11 +90,9 @@ impl Pool {
     fn start(&self) -> Sender<Job> {
         let (sender, jobs) = bounded::<Job>(POOL_JOBS_MAX);
         for _ in 0..Pool::thread_count() {
-            let (jobs, niceness) = (jobs.clone(), self.niceness);
-            let started = spawn_background(self.name, move || {
-                // Linux applies it to this thread alone. Without it the pool works all the same.
-                let _set = rustix::process::nice(niceness);
-                jobs.into_iter().for_each(|job| job());
+            let jobs = jobs.clone();
+            let started = spawn(self.name, self.own_cpu, move || {
+                jobs.iter().for_each(|job| job())
             });
             if let Err(error) = started {
                 tracing::error!(
@@ -106,5 +102,39 @@ impl Pool {
             }
         }
         sender
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use rustix::process::getpriority_process;
+    use rustix::thread::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity};
+
+    use super::*;
+    use crate::io::background::remember_cpus;
+
+    /// Goal: a pool that a pinned core starts runs a job for each CPU at once, on all CPUs and at normal priority.
+    #[test]
+    fn uses_all_cpus_at_normal_priority() {
+        static POOL: Pool = Pool::new("test");
+        remember_cpus();
+        let share = || (getpriority_process(None), sched_getaffinity(None));
+        let (expected, count) = (share(), cpu_count().min(POOL_THREADS_MAX));
+        let ((report, reports), (_release, released)) = (bounded(count), bounded::<()>(0));
+        std::thread::spawn(move || {
+            let mut own = CpuSet::new();
+            own.set(sched_getcpu());
+            sched_setaffinity(None, &own).expect("pinned");
+            for _ in 0..count {
+                let (report, released) = (report.clone(), released.clone());
+                // Each job occupies its thread until the test ends.
+                POOL.spawn(move || report.send(share()).is_ok() && released.recv().is_ok());
+            }
+        });
+        for _ in 0..count {
+            assert_eq!(reports.recv_timeout(Duration::from_secs(60)), Ok(expected));
+        }
     }
 }

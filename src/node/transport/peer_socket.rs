@@ -17,6 +17,7 @@ use socket2::{Socket, TcpKeepalive};
 
 use super::outgoing::Unsent;
 use super::peer_tls::{Gathering, Records};
+use crate::io::background::OwnCpu;
 use crate::io::net::{Accepted, TcpStream};
 use crate::io::pool::Pool;
 use crate::io::{mailbox, retransmission};
@@ -27,8 +28,8 @@ const READ_BYTES_MIN: usize = 4 << 10;
 /// Keepalive probes without a response after which the kernel closes the connection.
 const KEEPALIVE_PROBES: u32 = 3;
 
-/// Commits wait for these threads, so they have the priority of the cores.
-static SENDS: Pool = Pool::with_niceness("peer-send", 0);
+/// These threads relieve the core that starts them.
+static SENDS: Pool = Pool::with_own_cpu("peer-send", OwnCpu::Avoided);
 
 /// Both halves of a connection to a peer. Belongs to one core.
 #[derive(Debug)]
