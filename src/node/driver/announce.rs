@@ -21,8 +21,6 @@ const REPEAT_INTERVAL: Duration = Duration::from_mins(1);
 pub(super) struct Announcer {
     leader: Option<MemberId>,
     term: Term,
-    /// Last term in which this member has led.
-    led_term: Option<Term>,
     /// Time of the last line about confirmations, and their number then.
     waiting: Option<(Instant, usize)>,
     /// Time of the last line about a log that is being rebuilt.
@@ -214,11 +212,10 @@ impl Announcer {
         }
         let own = raft.id();
         match (leader, self.leader) {
-            (Some(leader), _) if leader == own && self.led_term == Some(term) => tracing::info!(
+            (Some(leader), _) if leader == own && raft.has_just_resumed() => tracing::info!(
                 member_id = %own, term = term.0, "became leader again, without an election: a majority is reachable"
             ),
             (Some(leader), _) if leader == own => {
-                self.led_term = Some(term);
                 tracing::info!(member_id = %own, term = term.0, "became leader");
             }
             (Some(leader), None) => {
