@@ -16,7 +16,7 @@ use super::mailbox::mailbox;
 /// The CPUs of this process before any thread was pinned.
 static ALLOWED: OnceLock<CpuSet> = OnceLock::new();
 
-/// Their number, or a container's quota if that is lower.
+/// Number of the CPUs of this process, or a container's quota if that is lower.
 static CPU_COUNT: OnceLock<usize> = OnceLock::new();
 
 /// The CPUs of background threads, once they are confined.
@@ -27,7 +27,7 @@ pub fn remember_cpus() {
     if let Ok(allowed) = sched_getaffinity(None) {
         ALLOWED.get_or_init(|| allowed);
     }
-    CPU_COUNT.get_or_init(|| std::thread::available_parallelism().map_or(1, usize::from));
+    cpu_count();
 }
 
 /// Confines all present threads and all later background threads to `cpus`. Must be called before the first core starts.
@@ -54,9 +54,9 @@ pub fn confine(cpus: &[usize]) {
     }
 }
 
-/// Returns the number of CPUs that this process can keep busy.
+/// Returns the number of CPUs that this process can keep busy. The first call counts those of its own thread.
 pub(crate) fn cpu_count() -> usize {
-    CPU_COUNT.get().copied().unwrap_or(1)
+    *CPU_COUNT.get_or_init(|| std::thread::available_parallelism().map_or(1, usize::from))
 }
 
 /// Starts a thread that is not pinned and avoids the CPU of the core that starts it.

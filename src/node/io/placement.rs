@@ -11,6 +11,7 @@ use kontiki_engine::base::CoreId;
 use kontiki_engine::base::checksum::crc32c;
 
 use super::backend::Backend;
+use super::background::cpu_count;
 use super::cpu_claims::CpuClaims;
 use super::cpu_order::{self, Demand};
 use super::executor::{Queue, spawn_local};
@@ -140,7 +141,7 @@ pub(crate) fn available_count() -> usize {
 
 /// More busy cores than a container's quota allows are all paused together, the shard's too.
 fn within_quota(count: usize) -> usize {
-    std::thread::available_parallelism().map_or(count, |quota| count.min(quota.get()))
+    count.min(cpu_count())
 }
 
 fn allowed_cpus() -> Result<Vec<Cpu>, PlacementError> {
