@@ -133,7 +133,7 @@ fn one_direction_is_not_enough() {
     }
 }
 
-/// Asks for a change during a gap, in a cluster whose member 4 is a learner. Returns the result after the resumption.
+/// Asks for a change during a gap, with member 4 as a learner. Returns the result after the resumption.
 fn change_in_gap(change: MembershipRequest, does_learner_return: bool) -> Result<(), Refusal> {
     let mut cluster = start(3);
     cluster.call(LEADER, add(4, true)).0.unwrap();
