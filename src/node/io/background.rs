@@ -54,7 +54,8 @@ pub fn confine(cpus: &[usize]) {
     }
 }
 
-/// Returns the number of CPUs that this process can keep busy. The first call counts those of its own thread.
+/// Returns the number of CPUs that this process can keep busy. The first call caches the count, so it must come from a
+/// thread that is not pinned or confined.
 pub(crate) fn cpu_count() -> usize {
     *CPU_COUNT.get_or_init(|| std::thread::available_parallelism().map_or(1, usize::from))
 }

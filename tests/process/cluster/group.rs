@@ -232,8 +232,8 @@ pub(crate) fn program() -> PathBuf {
         .into()
 }
 
-/// Returns a command of the binary under test. Its calls wait for [`TIME_MAX`] unless a flag says otherwise: on a busy
-/// machine, one login of a debug build can take longer than the default timeout.
+/// Returns a command of the binary under test. Its calls time out after [`TIME_MAX`] unless a flag overrides it. On a
+/// busy machine, one login of a debug build can take longer than the default timeout.
 pub(crate) fn client_command() -> Command {
     let timeout = format!("{}s", TIME_MAX.as_secs());
     let mut command = Command::new(program());
