@@ -1,6 +1,6 @@
 //! `kontiki gateway start`: the flags of the TCP gateway, which include those of etcd's.
 
-use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::net::SocketAddr;
 use std::num::{NonZeroU64, NonZeroUsize};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use kontiki_engine::base::url::Url;
 use kontiki_node::config::{EXIT_USAGE, LogFormat, LogLevel, LogOutput, LogSettings, tidy_list};
 use kontiki_node::gateway::{self, ADDRESSES_MAX, Settings};
 use kontiki_node::io::dns::Resolver;
-use kontiki_node::io::heap;
+use kontiki_node::io::{heap, hosts};
 use kontiki_node::logging;
 use kontiki_node::tls::ClientFiles;
 
@@ -211,10 +211,8 @@ fn listen_address(text: &str) -> Result<Url, &'static str> {
 
 /// Prefers IPv4, as Go does.
 fn resolve(url: &Url) -> Result<SocketAddr, String> {
-    let found = (url.host(), url.port())
-        .to_socket_addrs()
-        .unwrap_or_default();
-    let address = found.min_by_key(SocketAddr::is_ipv6);
+    let found = hosts::look_up(url.host(), url.port()).unwrap_or_default();
+    let address = found.into_iter().min_by_key(SocketAddr::is_ipv6);
     address.ok_or_else(|| {
         format!(
             "cannot listen on {}: the name has no address; use an IP address",

@@ -24,7 +24,7 @@ mod roster;
 mod shared;
 
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ use crate::io::backend::Backend;
 use crate::io::executor::{self, ExecutorError, Queue, spawn_local};
 use crate::io::net::{self, ListenError, Listener, Sharing};
 use crate::io::preflight::{self, PreflightError};
-use crate::io::{mailbox, signals, systemd};
+use crate::io::{hosts, mailbox, signals, systemd};
 use crate::observe::status_port;
 use crate::tls::ClientFiles;
 
@@ -140,11 +140,8 @@ fn check_endpoints(settings: &Settings) -> Result<(), GatewayError> {
         .endpoints
         .iter()
         .filter(|url| url.port() == settings.listen.port());
-    let mut addresses = same_port.flat_map(|url| {
-        (url.host(), url.port())
-            .to_socket_addrs()
-            .unwrap_or_default()
-    });
+    let mut addresses =
+        same_port.flat_map(|url| hosts::look_up(url.host(), url.port()).unwrap_or_default());
     let own = addresses.find(|address| directory::reaches(*address, settings.listen));
     own.map_or(Ok(()), |address| Err(GatewayError::Loop(address)))
 }

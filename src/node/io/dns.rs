@@ -4,13 +4,14 @@
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
 
 use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE, header_buffer};
 
 use super::background::run_background;
+use super::hosts;
 use super::random::random_u64;
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
@@ -186,19 +187,12 @@ pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         return Ok(vec![SocketAddr::new(address, port)]);
     }
     let host = host.to_owned();
-    let found = run_background("resolver", move || {
-        (host.as_str(), port)
-            .to_socket_addrs()
-            .map(Iterator::collect::<Vec<_>>)
-    });
-    let addresses = found.await??;
-    if addresses.is_empty() {
-        return Err(io::Error::new(
-            io::ErrorKind::NotFound,
-            "the name has no address",
-        ));
-    }
-    Ok(addresses)
+    run_background("resolver", move || hosts::look_up(&host, port)).await?
+}
+
+/// Looks up an absolute name with the C library only, so that a relative name in the hosts file does not match.
+pub(crate) async fn find_absolute(name: String) -> io::Result<()> {
+    run_background("resolver", move || hosts::ask_system(&name, 0).map(drop)).await?
 }
 
 /// Returns the domains that complete a short name. There are none without a readable configuration, as in the C library.

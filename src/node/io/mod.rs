@@ -17,6 +17,7 @@ pub mod doorbell;
 pub mod executor;
 pub mod fatal;
 pub mod heap;
+pub mod hosts;
 pub mod mailbox;
 pub mod meters;
 #[expect(unsafe_code, reason = "copies of a mapping, and the SIGBUS handler")]

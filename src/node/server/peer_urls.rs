@@ -4,11 +4,12 @@
 //! cores start.
 
 use std::io;
-use std::net::{IpAddr, ToSocketAddrs, UdpSocket};
+use std::net::{IpAddr, UdpSocket};
 use std::time::Duration;
 
 use crate::client::{Retry, now};
 use crate::config::{ConfigError, Founding, Url, Urls, flags, texts};
+use crate::io::hosts::look_up;
 
 /// Time for which failed lookups are retried, as in etcd. The name of a new pod resolves only after a while.
 const LOOKUP_TIME_MAX: Duration = Duration::from_secs(30);
@@ -93,14 +94,13 @@ fn is_same_socket(one: &Url, other: &Url) -> io::Result<bool> {
 }
 
 fn addresses(host: &str) -> io::Result<Vec<IpAddr>> {
-    // Go finds an absolute name in the hosts file, and the C library does not.
-    let found = (host, 0).to_socket_addrs().or_else(|error| {
-        let relative = host.strip_suffix('.').ok_or(error)?;
-        (relative, 0).to_socket_addrs()
-    });
+    let found = look_up(host, 0);
     let found =
         found.map_err(|error| io::Error::other(format!("cannot resolve {host}: {error}")))?;
-    Ok(found.map(|socket| socket.ip().to_canonical()).collect())
+    Ok(found
+        .iter()
+        .map(|socket| socket.ip().to_canonical())
+        .collect())
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use kontiki_engine::base::limits::PEER_PROBE_TIMEOUT;
 
 use super::plan::{History, Listed, Obstacle, Pod, View};
 use crate::config::StatefulSet;
-use crate::io::dns::{is_unknown_name, resolve, search_domains};
+use crate::io::dns::{find_absolute, is_unknown_name, search_domains};
 use crate::io::executor::timeout;
 use crate::tls::Tls;
 use crate::transport::join::{ClusterView, JoinError, probe};
@@ -40,9 +40,8 @@ impl Survey {
             let seems_unknown =
                 matches!(&response, Err(JoinError::Resolve(error)) if is_unknown_name(error));
             let check = async {
-                let lookup = async |name: String| resolve(&name, 0).await.map(drop);
                 let (host, own) = (&set.hosts[ordinal], &set.hosts[set.ordinal]);
-                find_name(host, own, &search_domains().await?, lookup).await
+                find_name(host, own, &search_domains().await?, find_absolute).await
             };
             match timeout(PROBE_TIME_MAX, check).await {
                 Ok(Ok(Name::Absent(error))) => (Pod::Unresolved, Err(JoinError::Resolve(error))),

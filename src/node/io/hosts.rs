@@ -1,0 +1,103 @@
+//! Lookup of a host name that finds all entries of the hosts file that etcd finds.
+//!
+//! The C library tells `a.example` from `a.example.` in that file. Without `multi on` in `host.conf`, it also stops at
+//! the first line with the name. Go's resolver does neither.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
+
+const HOSTS_FILE: &str = "/etc/hosts";
+
+/// Returns the addresses of `host`, of which there is at least one. Blocks its thread.
+///
+/// # Errors
+/// The resolver's error.
+pub fn look_up(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    if let Ok(address) = host.parse::<IpAddr>() {
+        return Ok(vec![SocketAddr::new(address, port)]);
+    }
+    // If the file is unreadable, only the C library decides.
+    let file = std::fs::read(HOSTS_FILE).unwrap_or_default();
+    look_up_with(&String::from_utf8_lossy(&file), host, port, ask_system)
+}
+
+/// Returns the addresses that the C library finds, of which there is at least one.
+pub(super) fn ask_system(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    let addresses: Vec<_> = (host, port).to_socket_addrs()?.collect();
+    if addresses.is_empty() {
+        return Err(io::Error::new(
+            io::ErrorKind::NotFound,
+            "the name has no address",
+        ));
+    }
+    Ok(addresses)
+}
+
+/// The system still chooses between the file and DNS, and orders its addresses. If it has used the file, the addresses of
+/// the other lines follow.
+fn look_up_with(
+    file: &str,
+    host: &str,
+    port: u16,
+    system: impl Fn(&str, u16) -> io::Result<Vec<SocketAddr>>,
+) -> io::Result<Vec<SocketAddr>> {
+    let entries = file.lines().filter_map(|line| {
+        let mut words = line.split('#').next()?.split_whitespace();
+        let address = SocketAddr::new(words.next()?.parse().ok()?, port);
+        let name = words.find(|name| relative(name).eq_ignore_ascii_case(relative(host)))?;
+        Some((name, address))
+    });
+    let (spellings, listed): (Vec<_>, Vec<_>) = entries.unzip();
+    // A result for the file's spelling counts only if it is from the file: in DNS, that spelling may mean another host.
+    let found = spellings.first().and_then(|name| system(name, port).ok());
+    let Some(mut addresses) = found.filter(|found| found.iter().any(|one| listed.contains(one)))
+    else {
+        return system(host, port);
+    };
+    for address in listed {
+        if !addresses.contains(&address) {
+            addresses.push(address);
+        }
+    }
+    Ok(addresses)
+}
+
+fn relative(name: &str) -> &str {
+    name.strip_suffix('.').unwrap_or(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: a trailing dot and the number of lines do not matter, and a name that the system takes from DNS is unchanged.
+    #[test]
+    fn finds_what_go_finds() {
+        let file = "10.0.0.1 other a.test # dns.test\n\nbad a.test\n::2 both.test\n10.0.0.2\tBoth.Test.\n\
+                    10.0.0.3 dot.test.\n10.0.0.4 moved.test\n";
+        let system = |host: &str, port| {
+            let address = match host {
+                "a.test" => "10.0.0.1",
+                "both.test" => "::2",
+                "dot.test." => "10.0.0.3",
+                "dns.test." | "moved.test" => "10.0.0.9",
+                "moved.test." => "10.0.0.8",
+                _ => return Err(io::ErrorKind::NotFound.into()),
+            };
+            Ok(vec![SocketAddr::new(address.parse().unwrap(), port)])
+        };
+        for (host, expected) in [
+            ("a.test", "Ok([10.0.0.1:7])"),
+            ("A.test.", "Ok([10.0.0.1:7])"),
+            ("dot.test", "Ok([10.0.0.3:7])"),
+            ("both.test", "Ok([[::2]:7, 10.0.0.2:7])"),
+            ("dns.test.", "Ok([10.0.0.9:7])"),
+            ("moved.test", "Ok([10.0.0.9:7])"),
+            ("moved.test.", "Ok([10.0.0.8:7])"),
+            ("dns.test", "Err(Kind(NotFound))"),
+        ] {
+            let found = look_up_with(file, host, 7, system);
+            assert_eq!(format!("{found:?}"), expected, "{host}");
+        }
+    }
+}
