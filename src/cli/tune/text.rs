@@ -32,7 +32,7 @@ pub(super) fn print(
     say!("\nShortest fixed timeouts that cover these delays:\n{advice}");
     if delays.lacks_samples() {
         say!(
-            "Rare stalls may be missing so far, so the advice is at least 250 ms. Run this again after the cluster has served its usual load for ten minutes."
+            "Rare stalls may be missing so far, so the advised election timeout is never below 250 ms. Run this again after the cluster has served its usual load for ten minutes."
         );
     }
 }
