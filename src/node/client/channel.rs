@@ -28,7 +28,7 @@ const WINDOW_BYTES: u32 = 4 << 20;
 pub struct ChannelSettings {
     /// Configuration for the URLs that ask for TLS.
     pub tls: Option<Arc<ClientConfig>>,
-    /// Time to connect to one address.
+    /// Time to connect, after the lookup of the name.
     pub connect_time: Duration,
     pub response_bytes_max: u64,
     pub keep_alive: Option<KeepAlive>,
@@ -71,18 +71,10 @@ struct Call {
 
 impl Channel {
     /// Connects, and waits until the member speaks HTTP/2. After an error no request has reached it.
-    pub fn connect(
+    /// The URL's host is not looked up: it only names the certificate.
+    pub(crate) fn connect(
         url: &Url,
-        settings: &ChannelSettings,
-        due: Instant,
-    ) -> Result<Channel, ClientError> {
-        Channel::connect_at(url, None, settings, due)
-    }
-
-    /// Connects to `address`, if there is any. Then the URL's host is not looked up, and only names the certificate.
-    pub(crate) fn connect_at(
-        url: &Url,
-        address: Option<SocketAddr>,
+        addresses: &[SocketAddr],
         settings: &ChannelSettings,
         due: Instant,
     ) -> Result<Channel, ClientError> {
@@ -101,7 +93,7 @@ impl Channel {
         let mut channel = Channel {
             url: url.clone(),
             settings: settings.clone(),
-            line: Line::connect(url, address, tls, settings.connect_time, due)?,
+            line: Line::connect(url, addresses, tls, settings.connect_time, due)?,
             connection: Connection::client(http2, now.since(Instant::default())),
             received: Vec::new(),
             silent_since: now,

@@ -11,10 +11,10 @@ use kontiki_etcd::api::pb::Message;
 use kontiki_etcd::api::pb::etcdserverpb::{AuthenticateRequest, MemberListRequest};
 use kontiki_etcd::api::status::{self, Code};
 
-use super::identity;
 use super::{
     CallError, Channel, ChannelSettings, ClientError, KeepAlive, Request, Retry, TICK, now, pause,
 };
+use super::{dial, identity};
 use crate::tls::access::{ClientAccess, Login};
 
 type Outcome<T = ()> = Result<T, CallError>;
@@ -115,8 +115,10 @@ impl Client {
 
     /// Returns the cluster of the endpoint in use, from a single attempt at a connection of its own.
     pub fn identify(&self) -> Result<u64, ClientError> {
+        let url = &self.endpoints[0].1;
+        let addresses = dial::look_up(url, self.deadline())?;
         let due = now() + self.channel_settings.connect_time;
-        let mut channel = Channel::connect(&self.endpoints[0].1, &self.channel_settings, due)?;
+        let mut channel = Channel::connect(url, &addresses, &self.channel_settings, due)?;
         identity::read(&mut channel, self.settings.is_local, due)
     }
 
@@ -244,12 +246,14 @@ impl Client {
 
     /// Makes a single attempt at a new connection to the endpoint in use.
     pub fn connect(&mut self, due: Instant) -> Result<(), ClientError> {
-        // Leaves time for further attempts.
+        let url = &self.endpoints[0].1;
+        let addresses = dial::look_up(url, due)?;
+        // Leaves time for further attempts. The dial timeout excludes the lookup, which a retry would not speed up.
         let due = match self.settings.retries {
             true => due.min(now() + self.channel_settings.connect_time),
             false => due,
         };
-        let mut channel = Channel::connect(&self.endpoints[0].1, &self.channel_settings, due)?;
+        let mut channel = Channel::connect(url, &addresses, &self.channel_settings, due)?;
         if let Some(expected) = self.cluster {
             let found = identity::read(&mut channel, self.settings.is_local, due)?;
             identity::check(found, expected).map_err(std::io::Error::from)?;

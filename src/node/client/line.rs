@@ -1,7 +1,7 @@
 //! Socket of a client that blocks its thread: TCP or Unix, with or without TLS. Every wait has a deadline.
 
 use std::io::{self, Read as _, Write as _};
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustls::{ClientConfig, ClientConnection};
 use socket2::{Domain, SockAddr, Socket, Type};
 
-use super::{ClientError, now};
+use super::{ClientError, dial, now};
 use crate::tls::explain;
 
 /// Bytes of one read.
@@ -23,10 +23,10 @@ pub(super) struct Line {
 }
 
 impl Line {
-    /// Connects, with `time_max` for each address. The system limits the time to look up a name.
+    /// Connects within `time_max`. `addresses` are those of [`dial::look_up`].
     pub(super) fn connect(
         url: &Url,
-        address: Option<SocketAddr>,
+        addresses: &[SocketAddr],
         tls: Option<&Arc<ClientConfig>>,
         time_max: Duration,
         due: Instant,
@@ -37,7 +37,7 @@ impl Line {
                 socket.connect_timeout(&SockAddr::unix(file)?, time_max)?;
                 socket
             }
-            None => connect_tcp(url, address, time_max, due)?.into(),
+            None => dial::connect(addresses, now() + time_left(due)?.min(time_max))?,
         };
         socket.set_nonblocking(true)?;
         let session = |tls: &Arc<ClientConfig>| {
@@ -116,27 +116,4 @@ pub(crate) fn time_left(due: Instant) -> Result<Duration, ClientError> {
     Some(due.since(now()))
         .filter(|left| !left.is_zero())
         .ok_or(ClientError::Late)
-}
-
-fn connect_tcp(
-    url: &Url,
-    address: Option<SocketAddr>,
-    time_max: Duration,
-    due: Instant,
-) -> Result<TcpStream, ClientError> {
-    let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
-    let addresses = match address {
-        Some(address) => vec![address].into_iter(),
-        None => (url.host(), url.port()).to_socket_addrs()?,
-    };
-    for address in addresses {
-        match TcpStream::connect_timeout(&address, time_left(due)?.min(time_max)) {
-            Ok(stream) => {
-                stream.set_nodelay(true)?;
-                return Ok(stream);
-            }
-            Err(error) => failure = error,
-        }
-    }
-    Err(failure.into())
 }

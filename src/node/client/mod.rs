@@ -6,6 +6,7 @@
 mod calls;
 mod channel;
 mod cluster;
+mod dial;
 mod error;
 pub mod identity;
 mod line;
@@ -105,7 +106,7 @@ fn exchange(
     let tls = url.is_secure().then(|| load_tls(access, b"http/1.1"));
     let mut line = Line::connect(
         url,
-        None,
+        &dial::look_up(url, due)?,
         tls.transpose()?.as_ref(),
         access.connect_time,
         due,

@@ -168,7 +168,7 @@ impl Target {
             keep_alive: None,
         };
         Ok(Session::Calls(Box::new(Calls {
-            channel: Channel::connect_at(&url, Some(self.address), &settings, self.deadline())?,
+            channel: Channel::connect(&url, &[self.address], &settings, self.deadline())?,
             cluster: UNIDENTIFIED,
             member: 0,
             anonymous_until: Instant::default(),
