@@ -39,7 +39,7 @@ fn look_up_with(
     file: &str,
     host: &str,
     port: u16,
-    system: impl Fn(&str, u16) -> io::Result<Vec<SocketAddr>>,
+    mut system: impl FnMut(&str, u16) -> io::Result<Vec<SocketAddr>>,
 ) -> io::Result<Vec<SocketAddr>> {
     let entries = file.lines().filter_map(|line| {
         let mut words = line.split('#').next()?.split_whitespace();
@@ -48,11 +48,12 @@ fn look_up_with(
         Some((name, address))
     });
     let (spellings, listed): (Vec<_>, Vec<_>) = entries.unzip();
-    // A result for the file's spelling counts only if it is from the file: in DNS, that spelling may mean another host.
-    let found = spellings.first().and_then(|name| system(name, port).ok());
-    let Some(mut addresses) = found.filter(|found| found.iter().any(|one| listed.contains(one)))
-    else {
-        return system(host, port);
+    let spelling = spellings.first().copied().unwrap_or(host);
+    let mut addresses = match system(spelling, port) {
+        Ok(found) if found.iter().any(|one| listed.contains(one)) => found,
+        result if spelling.eq_ignore_ascii_case(host) => return result,
+        // The result is not from the file. In DNS, the file's spelling may mean another host.
+        _ => return system(host, port),
     };
     for address in listed {
         if !addresses.contains(&address) {
@@ -96,7 +97,11 @@ mod tests {
             ("moved.test.", "Ok([10.0.0.8:7])"),
             ("dns.test", "Err(Kind(NotFound))"),
         ] {
-            let found = look_up_with(file, host, 7, system);
+            let mut asked = std::collections::BTreeSet::new();
+            let found = look_up_with(file, host, 7, |name, port| {
+                assert!(asked.insert(name.to_owned()), "second lookup of {name}");
+                system(name, port)
+            });
             assert_eq!(format!("{found:?}"), expected, "{host}");
         }
     }
