@@ -57,16 +57,19 @@ func TestPeerNamesInHostsFile(t *testing.T) {
 	withBoth(t, func(t *testing.T, kind member.Kind) {
 		addresses := map[string]string{"a": member.FreeAddress(t), "b": member.FreeAddress(t)}
 		url := func(name string) string { return strings.Replace(addresses[name], "127.0.0.1", "http://peer.test.", 1) }
-		var m *member.Member
+		var members []*member.Member
 		for name, address := range addresses {
-			m = member.Start(t, kind, member.Options{MayFail: true, Flags: []string{"--name=" + name, "--listen-peer-urls=http://" + address,
+			m := member.Start(t, kind, member.Options{MayFail: true, Flags: []string{"--name=" + name, "--listen-peer-urls=http://" + address,
 				"--initial-advertise-peer-urls=" + url(name), "--initial-cluster=a=" + url("a") + ",b=" + url("b")}})
+			members = append(members, m)
 		}
-		m.AwaitReadyLine(t)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		if _, err := connect(t, m).Put(ctx, "key", ""); err != nil {
-			t.Fatal(err)
+		for _, m := range members {
+			m.AwaitReadyLine(t)
+			if _, err := connect(t, m).Put(ctx, "key", ""); err != nil {
+				t.Fatal(err)
+			}
 		}
 	})
 }
