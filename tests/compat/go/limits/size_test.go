@@ -6,6 +6,7 @@ import (
 	"context"
 	"flag"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"os"
 	"regexp"
@@ -163,6 +164,27 @@ func TestTwoMillionKeys(t *testing.T) {
 		memory("half of them deleted")
 		if count := member.Must(l.Get(l.ctx, "k/", clientv3.WithPrefix(), clientv3.WithCountOnly())).Count; count != 1_000_000 {
 			t.Errorf("%d keys", count)
+		}
+	})
+}
+
+// TestSnapshotTime: snapshots and hashes of compacted keys, whose revisions are not in the order of the keys.
+func TestSnapshotTime(t *testing.T) {
+	const keys, valueBytes = 2_000_000, 256
+	bothKinds(t, func(t *testing.T, m *member.Member, l load) {
+		order := rand.New(rand.NewPCG(1, 1)).Perm(keys / 100)
+		spread(4, len(order), func(number int) { member.Must(0, l.batch(100*order[number], valueBytes)) })
+		l.check(l.Compact(l.ctx, member.Must(l.Put(l.ctx, "last", "")).Header.Revision, clientv3.WithCompactPhysical()))
+		l.calm()
+		for range 3 {
+			l.during("snapshot", func() {
+				snapshot := member.Must(l.SnapshotWithVersion(l.ctx)).Snapshot
+				defer snapshot.Close()
+				if size := member.Must(io.Copy(io.Discard, snapshot)); size < keys*valueBytes {
+					t.Errorf("the snapshot has only %d bytes", size)
+				}
+			})
+			l.during("hash", func() { l.check(l.HashKV(l.ctx, m.Address, 0)) })
 		}
 	})
 }
