@@ -11,7 +11,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustls::{ClientConfig, ClientConnection};
 use socket2::{Domain, SockAddr, Socket, Type};
 
-use super::{ClientError, dial, now};
+use super::{ClientError, now};
 use crate::tls::explain;
 
 /// Bytes of one read.
@@ -23,7 +23,7 @@ pub(super) struct Line {
 }
 
 impl Line {
-    /// Connects within `time_max`. `addresses` are those of [`dial::look_up`].
+    /// Connects within `time_max`. `addresses` are those of [`super::dial::look_up`].
     pub(super) fn connect(
         url: &Url,
         addresses: &[SocketAddr],
@@ -37,7 +37,7 @@ impl Line {
                 socket.connect_timeout(&SockAddr::unix(file)?, time_max)?;
                 socket
             }
-            None => dial::connect(addresses, now() + time_left(due)?.min(time_max))?,
+            None => kontiki_dial::connect(addresses, time_left(due)?.min(time_max))?,
         };
         socket.set_nonblocking(true)?;
         let session = |tls: &Arc<ClientConfig>| {

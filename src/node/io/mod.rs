@@ -17,7 +17,6 @@ pub mod doorbell;
 pub mod executor;
 pub mod fatal;
 pub mod heap;
-pub mod hosts;
 pub mod mailbox;
 pub mod meters;
 #[expect(unsafe_code, reason = "copies of a mapping, and the SIGBUS handler")]
@@ -41,3 +40,5 @@ pub mod systemd;
 pub mod topology;
 pub(crate) mod wake_flag;
 mod watchdog;
+
+pub use kontiki_dial::hosts;

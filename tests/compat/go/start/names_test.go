@@ -5,6 +5,7 @@ package start
 import (
 	"context"
 	"net"
+	"os"
 	"os/exec"
 	"strings"
 	"testing"
@@ -15,13 +16,14 @@ import (
 	"kontiki/tests/member"
 )
 
-// reach checks that etcdctl and kontiki ctl both reach a member by a name.
+// reach checks that etcdctl, kontiki ctl and kontiki-load all reach a member by a name.
 func reach(t *testing.T, m *member.Member, name string) {
 	_, port, _ := net.SplitHostPort(m.Address)
 	words := []string{"get", "key", "--endpoints", name + ":" + port, "--dial-timeout=1s", "--command-timeout=30s"}
 	for _, command := range []*exec.Cmd{
 		exec.Command(member.Etcdctls(t)[0], words...),
 		exec.Command(m.Kind.Binary, append([]string{"ctl"}, words...)...),
+		exec.Command(os.Getenv("KONTIKI_LOAD_BIN"), "put", "--total=10", "--endpoints", name+":"+port),
 	} {
 		if out, err := command.CombinedOutput(); err != nil {
 			t.Errorf("%s: %v\n%s", command, err, out)

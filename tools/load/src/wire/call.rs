@@ -27,7 +27,8 @@ pub enum CallError {
     },
 }
 
-/// Calls `method` with one message, and returns the one message of the response. Blocks, at most for `time_max`.
+/// Calls `method` with one message, and returns the one message of the response. Blocks for the lookup of the name,
+/// and then at most for `time_max`.
 pub fn call(
     endpoint: &Endpoint,
     tls: Option<&Arc<ClientConfig>>,
@@ -36,12 +37,12 @@ pub fn call(
     message: &[u8],
     time_max: Duration,
 ) -> Result<Vec<u8>, CallError> {
+    let addresses = endpoint.addresses()?;
     let deadline = Instant::now() + time_max;
     let failed = |why: String| CallError::Connection(endpoint.clone(), why);
     let io_failed = |error: io::Error| failed(error.to_string());
-    let mut socket = Socket::connect(endpoint, endpoint.address()?, tls).map_err(io_failed)?;
-    wait(&socket, PollFlags::OUT, deadline).map_err(io_failed)?;
-    socket.connected().map_err(io_failed)?;
+    let stream = kontiki_dial::connect(&addresses, time_max).map_err(io_failed)?;
+    let mut socket = Socket::over(stream.into(), endpoint, tls).map_err(io_failed)?;
     let mut connection = Connection::new(&CallOptions {
         scheme: endpoint.scheme(),
         authority: endpoint.authority(),

@@ -2,10 +2,14 @@
 
 use std::fmt;
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{SocketAddr, TcpStream};
 use std::str::FromStr;
+use std::time::Duration;
 
 use thiserror::Error;
+
+/// Time limit of the choice among the addresses of a name.
+const CHOICE_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Endpoint: `http://host:port`, `https://host:port`, or `host:port`, which means http.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,16 +43,21 @@ impl Endpoint {
         if self.tls { "https" } else { "http" }
     }
 
-    /// Returns the first address of the name. Uses the system's resolver, which may block.
-    pub fn address(&self) -> Result<SocketAddr, EndpointError> {
-        let known = (self.host.as_str(), self.port).to_socket_addrs();
-        known
-            .and_then(|mut addresses| {
-                addresses
-                    .next()
-                    .ok_or_else(|| io::ErrorKind::NotFound.into())
-            })
+    /// Returns the addresses of the name, of which there is at least one. Blocks.
+    pub(super) fn addresses(&self) -> Result<Vec<SocketAddr>, EndpointError> {
+        kontiki_dial::hosts::look_up(&self.host, self.port)
             .map_err(|error| EndpointError::Name(self.clone(), error))
+    }
+
+    /// Returns the address that accepts a connection, or else the first. Blocks.
+    pub fn address(&self) -> Result<SocketAddr, EndpointError> {
+        let addresses = self.addresses()?;
+        if let [only] = addresses[..] {
+            return Ok(only);
+        }
+        let accepting = kontiki_dial::connect(&addresses, CHOICE_TIME_MAX)
+            .and_then(|socket| TcpStream::from(socket).peer_addr());
+        Ok(accepting.unwrap_or(addresses[0]))
     }
 }
 

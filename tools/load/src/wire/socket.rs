@@ -64,6 +64,15 @@ impl Socket {
             Ok(()) | Err(rustix::io::Errno::INPROGRESS) => {}
             Err(error) => return Err(error.into()),
         }
+        Socket::over(stream, endpoint, tls)
+    }
+
+    /// Takes a non-blocking stream, on which nothing has been sent.
+    pub(super) fn over(
+        stream: TcpStream,
+        endpoint: &Endpoint,
+        tls: Option<&Arc<ClientConfig>>,
+    ) -> io::Result<Socket> {
         let tls = match tls.filter(|_| endpoint.tls) {
             None => None,
             Some(config) => {

@@ -21,16 +21,21 @@ pub fn look_up(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     look_up_with(&String::from_utf8_lossy(&file), host, port, ask_system)
 }
 
-/// Returns the addresses that the C library finds, of which there is at least one.
-pub(super) fn ask_system(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+/// Returns the addresses that the C library finds, of which there is at least one. Blocks its thread.
+///
+/// # Errors
+/// The resolver's error.
+pub fn ask_system(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     let addresses: Vec<_> = (host, port).to_socket_addrs()?.collect();
     if addresses.is_empty() {
-        return Err(io::Error::new(
-            io::ErrorKind::NotFound,
-            "the name has no address",
-        ));
+        return Err(no_address());
     }
     Ok(addresses)
+}
+
+/// Returns the error for a name without an address.
+pub(crate) fn no_address() -> io::Error {
+    io::Error::new(io::ErrorKind::NotFound, "the name has no address")
 }
 
 /// The system still chooses between the file and DNS, and orders its addresses. If it has used the file, the addresses of
