@@ -1,7 +1,7 @@
 //! Lookup of a host name, and the TCP connection to one of its addresses. Internal to Kontiki, without a stable interface.
 //!
-//! The server's commands and the load tool share it, so that both reach every host that etcdctl reaches. Its functions
-//! block: never call them on a core.
+//! Members, commands and the load tool share it, so that they reach every host that etcd's programs reach. Its
+//! functions block: never call them on a core.
 
 pub mod hosts;
 

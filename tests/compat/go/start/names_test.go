@@ -18,12 +18,16 @@ import (
 
 // reach checks that etcdctl, kontiki ctl and kontiki-load all reach a member by a name.
 func reach(t *testing.T, m *member.Member, name string) {
+	load := os.Getenv("KONTIKI_LOAD_BIN")
+	if load == "" {
+		t.Fatal("KONTIKI_LOAD_BIN must name kontiki-load; `tools/test root` sets it")
+	}
 	_, port, _ := net.SplitHostPort(m.Address)
 	words := []string{"get", "key", "--endpoints", name + ":" + port, "--dial-timeout=1s", "--command-timeout=30s"}
 	for _, command := range []*exec.Cmd{
 		exec.Command(member.Etcdctls(t)[0], words...),
 		exec.Command(m.Kind.Binary, append([]string{"ctl"}, words...)...),
-		exec.Command(os.Getenv("KONTIKI_LOAD_BIN"), "put", "--total=10", "--endpoints", name+":"+port),
+		exec.Command(load, "put", "--total=10", "--endpoints", name+":"+port),
 	} {
 		if out, err := command.CombinedOutput(); err != nil {
 			t.Errorf("%s: %v\n%s", command, err, out)

@@ -241,7 +241,7 @@ impl Spec {
             Source::Running(_) => Vec::new(),
         };
         let settings = self.timing.settings();
-        let mut trials = Trials::new(self, source.open(settings)??, &mut progress, stop)?;
+        let mut trials = Trials::new(self, source.open(settings)??, &mut progress, stop);
         trials.replacements = replacements;
         let cell = found.cells.push_mut(Cell::of(settings));
         match &self.history {

@@ -51,14 +51,14 @@ impl Subject<'_> {
         }
     }
 
-    pub(super) fn members(&self) -> Result<Vec<Probed>, Failure> {
+    pub(super) fn members(&self) -> Vec<Probed> {
         match self {
-            Subject::Local(cluster) => Ok(cluster
+            Subject::Local(cluster) => cluster
                 .members
                 .options
                 .iter()
                 .map(|member| Probed::plain(&member.name, member.client_address()))
-                .collect()),
+                .collect(),
             Subject::Running(running, _) => running.members(),
         }
     }

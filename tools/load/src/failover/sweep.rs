@@ -120,7 +120,7 @@ fn run_cell(
     cell: &mut Cell,
 ) -> Result<(), Failure> {
     let mut trials = match source.open(cell.settings)? {
-        Ok(cluster) => Trials::new(spec, cluster, progress, stop)?,
+        Ok(cluster) => Trials::new(spec, cluster, progress, stop),
         Err(why) => {
             cell.refused = Some(why);
             return Ok(());

@@ -59,10 +59,10 @@ impl<'a> Trials<'a> {
         cluster: Subject<'a>,
         progress: &'a mut Progress,
         stop: &'a AtomicBool,
-    ) -> Result<Trials<'a>, Failure> {
-        Ok(Trials {
+    ) -> Trials<'a> {
+        Trials {
             spec,
-            members: cluster.members()?,
+            members: cluster.members(),
             prefix: cluster.new_prefix(),
             cluster,
             clock: RecordClock::start(),
@@ -73,7 +73,7 @@ impl<'a> Trials<'a> {
             random: fastrand::Rng::with_seed(spec.setup.seed),
             progress,
             stop,
-        })
+        }
     }
 
     /// Runs all trials. After an error `trials` has the complete ones.

@@ -34,7 +34,7 @@ use crate::report::Facts;
 use crate::report::number::counted;
 use crate::result::{Host, MemberResult, OpResult, RunResult, Workload};
 use crate::shape::Shape;
-use crate::wire::{Access, CallError, CallOptions, Endpoint, EndpointError};
+use crate::wire::{Access, CallError, CallOptions, Endpoint};
 use crate::workload::{Kind, WorkloadSpec};
 
 use calls::{SECOND_NS, Window};
@@ -193,9 +193,6 @@ pub enum RunError {
     NoEndpoint(String),
     #[error("none of the endpoints is the leader")]
     NoLeader,
-    /// Unknown host name.
-    #[error("{0}")]
-    Endpoint(#[from] EndpointError),
     #[error("{0}; check --user and --password, or ETCDCTL_USER and ETCDCTL_PASSWORD")]
     Login(CallError),
     #[error("{0} and {1} belong to different clusters; check the endpoints")]
@@ -350,10 +347,10 @@ fn destinations(spec: &RunSpec, found: &Survey) -> Result<Vec<Destination>, RunE
     }
     let destination = |member: usize| {
         let endpoint = &found.up[member].endpoint;
-        Ok(Destination {
+        Destination {
             member,
             endpoint: endpoint.clone(),
-            address: endpoint.address()?,
+            address: found.up[member].address,
             tls: spec.access.tls.clone(),
             options: CallOptions {
                 scheme: endpoint.scheme(),
@@ -361,9 +358,9 @@ fn destinations(spec: &RunSpec, found: &Survey) -> Result<Vec<Destination>, RunE
                 timeout: timeout.clone(),
                 auth_token: spec.access.token(),
             },
-        })
+        }
     };
-    loaded.map(destination).collect()
+    Ok(loaded.map(destination).collect())
 }
 
 struct Workers {

@@ -1,7 +1,7 @@
 //! Search for the servers behind the endpoints, before anything is written.
 
 use std::fmt;
-use std::net::UdpSocket;
+use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use kontiki_harness::messages::pb::kontiki::{Shard, ShardsResponse};
@@ -32,6 +32,8 @@ pub(crate) struct Survey {
 #[derive(Clone, Debug)]
 pub(crate) struct Reached {
     pub(crate) endpoint: Endpoint,
+    /// Address of the endpoint that gets the load.
+    pub(crate) address: SocketAddr,
     /// Name of the member, or else the endpoint.
     pub(crate) name: String,
     status: StatusResponse,
@@ -52,9 +54,7 @@ impl Reached {
 
     pub(super) fn is_local(&self) -> bool {
         // Only an address of this machine can be bound.
-        self.endpoint
-            .address()
-            .is_ok_and(|address| UdpSocket::bind((address.ip(), 0)).is_ok())
+        UdpSocket::bind((self.address.ip(), 0)).is_ok()
     }
 
     pub(super) fn role(&self) -> &'static str {
@@ -99,13 +99,17 @@ impl Survey {
         time_max: Duration,
     ) -> Result<Survey, RunError> {
         let (mut up, mut down) = (Vec::new(), Vec::new());
+        let reach = |endpoint: &Endpoint| {
+            Ok(Reached {
+                status: access.call(endpoint, Method::Status, &(), time_max)?,
+                address: endpoint.address(time_max)?,
+                name: endpoint.authority(),
+                endpoint: endpoint.clone(),
+            })
+        };
         for endpoint in endpoints {
-            match access.call(endpoint, Method::Status, &(), time_max) {
-                Ok(status) => up.push(Reached {
-                    endpoint: endpoint.clone(),
-                    name: endpoint.authority(),
-                    status,
-                }),
+            match reach(endpoint) {
+                Ok(reached) => up.push(reached),
                 Err(error) if is_about_login(&error) => return Err(RunError::Login(error)),
                 Err(error) => down.push(error.to_string()),
             }

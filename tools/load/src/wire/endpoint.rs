@@ -8,9 +8,6 @@ use std::time::Duration;
 
 use thiserror::Error;
 
-/// Time limit of the choice among the addresses of a name.
-const CHOICE_TIME_MAX: Duration = Duration::from_secs(5);
-
 /// Endpoint: `http://host:port`, `https://host:port`, or `host:port`, which means http.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
@@ -49,15 +46,14 @@ impl Endpoint {
             .map_err(|error| EndpointError::Name(self.clone(), error))
     }
 
-    /// Returns the address that accepts a connection, or else the first. Blocks.
-    pub fn address(&self) -> Result<SocketAddr, EndpointError> {
-        let addresses = self.addresses()?;
-        if let [only] = addresses[..] {
-            return Ok(only);
+    /// Returns the only address of the name, or the one that accepts a connection within `time_max`. Blocks.
+    pub fn address(&self, time_max: Duration) -> Result<SocketAddr, EndpointError> {
+        match &self.addresses()?[..] {
+            [only] => Ok(*only),
+            addresses => kontiki_dial::connect(addresses, time_max)
+                .and_then(|socket| TcpStream::from(socket).peer_addr())
+                .map_err(|error| EndpointError::Name(self.clone(), error)),
         }
-        let accepting = kontiki_dial::connect(&addresses, CHOICE_TIME_MAX)
-            .and_then(|socket| TcpStream::from(socket).peer_addr());
-        Ok(accepting.unwrap_or(addresses[0]))
     }
 }
 

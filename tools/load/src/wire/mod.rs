@@ -4,8 +4,8 @@
 //! until the end of a turn. A [`Socket`] transfers them, plain or through TLS. All buffers have limits, and no byte of a
 //! server causes a panic.
 //!
-//! Runs on the thread that owns the connection. Must never block, except in [`call()`], [`Access`] and the
-//! read of metrics.
+//! Runs on the thread that owns the connection. Must never block, except in [`call()`], [`Access`], the
+//! lookup of an [`Endpoint`] and the read of metrics.
 
 mod access;
 mod call;

@@ -147,14 +147,12 @@ impl<'a> Running<'a> {
         prefix(self.run_id)
     }
 
-    pub(super) fn members(&self) -> Result<Vec<Probed>, Failure> {
-        let probed = |member: &Reached| {
-            Ok(Probed {
-                name: member.name.clone(),
-                endpoint: member.endpoint.clone(),
-                address: member.endpoint.address()?,
-                access: self.access.clone(),
-            })
+    pub(super) fn members(&self) -> Vec<Probed> {
+        let probed = |member: &Reached| Probed {
+            name: member.name.clone(),
+            endpoint: member.endpoint.clone(),
+            address: member.address,
+            access: self.access.clone(),
         };
         self.survey.up.iter().map(probed).collect()
     }
