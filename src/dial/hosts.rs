@@ -38,6 +38,13 @@ pub(crate) fn no_address() -> io::Error {
     io::Error::new(io::ErrorKind::NotFound, "the name has no address")
 }
 
+/// Returns the error for a lookup that has missed its caller's deadline.
+pub fn timed_out(host: &str) -> io::Error {
+    io::Error::other(format!(
+        "the lookup of {host} timed out: check the name servers"
+    ))
+}
+
 /// The system still chooses between the file and DNS, and orders its addresses. If it has used the file, the addresses of
 /// the other lines follow.
 fn look_up_with(

@@ -2,6 +2,9 @@
 //!
 //! Must never send a write again that a member may have received.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use bytes::Bytes;
 use kontiki_engine::base::Instant;
 use kontiki_engine::base::limits::CLIENT_ANSWER_BYTES_MAX;
@@ -15,12 +18,17 @@ use super::{
     CallError, Channel, ChannelSettings, ClientError, KeepAlive, Request, Retry, TICK, now, pause,
 };
 use super::{dial, identity};
+use crate::io::hosts;
 use crate::tls::access::{ClientAccess, Login};
 
 type Outcome<T = ()> = Result<T, CallError>;
 
 /// Calls of [`Client::call_each`] in flight. With a round trip of 20 ms, that allows 6,400 calls a second.
 const CALLS_IN_FLIGHT_MAX: usize = 128;
+/// Time after which a call tries its other endpoints beside the lookup of one.
+const LOOKUP_TURN: Duration = Duration::from_millis(250);
+/// Time to connect to an endpoint while the lookup of another is pending.
+const OVERTAKING_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// Credentials for a cluster that has rejected the password of [`ClientAccess::login`].
 #[derive(Clone)]
@@ -56,6 +64,7 @@ pub struct Client {
     channel_settings: ChannelSettings,
     /// Endpoints as typed, with their URLs. The first is in use.
     endpoints: Vec<(String, Url)>,
+    lookups: dial::Lookups,
     channel: Option<Channel>,
     /// Cluster that each new connection must reach.
     cluster: Option<u64>,
@@ -81,6 +90,7 @@ impl Client {
             settings,
             channel_settings,
             endpoints,
+            lookups: dial::Lookups::default(),
             channel: None,
             cluster: None,
         })
@@ -103,6 +113,7 @@ impl Client {
             settings: self.settings.clone(),
             channel_settings: self.channel_settings.clone(),
             endpoints: self.endpoints.clone(),
+            lookups: dial::Lookups::default(),
             channel: None,
             cluster: self.cluster,
         }
@@ -246,8 +257,12 @@ impl Client {
 
     /// Makes a single attempt at a new connection to the endpoint in use.
     pub fn connect(&mut self, due: Instant) -> Result<(), ClientError> {
+        self.connect_by(due, due)
+    }
+
+    fn connect_by(&mut self, lookup_due: Instant, due: Instant) -> Result<(), ClientError> {
         let url = &self.endpoints[0].1;
-        let addresses = dial::look_up(url, due)?;
+        let addresses = self.lookups.wait(url, lookup_due)?;
         // Leaves time for further attempts. The dial timeout excludes the lookup, which a retry would not speed up.
         let due = match self.settings.retries {
             true => due.min(now() + self.channel_settings.connect_time),
@@ -259,6 +274,8 @@ impl Client {
             identity::check(found, expected).map_err(std::io::Error::from)?;
         }
         self.channel = Some(channel);
+        // Their results would be stale at the next failure.
+        self.lookups = dial::Lookups::default();
         Ok(())
     }
 
@@ -388,24 +405,42 @@ impl Client {
         if begin(self).is_ok() {
             return Ok(());
         }
-        let mut failures = 0;
-        while let Err(error) = self.connect(due).and_then(|()| begin(self)) {
-            if !self.settings.retries {
-                return Err(error);
-            }
-            failures += 1;
-            if failures <= self.endpoints.len() {
+        if !self.settings.retries {
+            self.connect(due)?;
+            return begin(self);
+        }
+        let (mut failures, mut reported) = (0, BTreeSet::new());
+        while let Err(error) = self.connect_in_turn(due).and_then(|()| begin(self)) {
+            let (name, url) = &self.endpoints[0];
+            if !self.lookups.is_pending(url) && reported.insert(name.clone()) {
                 self.log("warn", &format!("cannot connect: {error}"));
             }
             self.fail_over();
+            failures += 1;
             if failures % self.endpoints.len() == 0 {
                 pause(TICK);
             }
             if now() >= due {
+                for (_, url) in self
+                    .endpoints
+                    .iter()
+                    .filter(|(_, url)| self.lookups.is_pending(url))
+                {
+                    self.log("warn", &hosts::timed_out(url.host()).to_string());
+                }
                 return Err(ClientError::Late);
             }
         }
         Ok(())
+    }
+
+    /// Makes an attempt that leaves a slow lookup pending, and does not keep the pending ones of other endpoints waiting.
+    fn connect_in_turn(&mut self, due: Instant) -> Result<(), ClientError> {
+        let due = match self.lookups.is_overtaken_by(&self.endpoints[0].1) {
+            true => due.min(now() + OVERTAKING_TIME_MAX),
+            false => due,
+        };
+        self.connect_by(due.min(now() + LOOKUP_TURN), due)
     }
 
     /// Begins a call on the present connection. If `is_alone`, cancels all others.

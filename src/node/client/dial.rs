@@ -1,9 +1,10 @@
 //! Lookup of a member's addresses, with a deadline.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
-use crossbeam::channel::bounded;
+use crossbeam::channel::{Receiver, bounded};
 use kontiki_engine::base::Instant;
 use kontiki_engine::base::url::{Url, socket_file};
 
@@ -13,25 +14,48 @@ use crate::io::hosts;
 
 /// Returns the addresses of a URL. A Unix socket has none.
 pub(super) fn look_up(url: &Url, due: Instant) -> Result<Vec<SocketAddr>, ClientError> {
-    if socket_file(url.as_str()).is_some() {
-        return Ok(Vec::new());
+    Lookups::default().wait(url, due)
+}
+
+/// Lookups that have outlasted a wait. They go on, so that a client can try other endpoints meanwhile.
+#[derive(Default)]
+pub(super) struct Lookups(BTreeMap<String, Receiver<io::Result<Vec<SocketAddr>>>>);
+
+impl Lookups {
+    pub(super) fn is_pending(&self, url: &Url) -> bool {
+        self.0.contains_key(url.as_str())
     }
-    let (host, port) = (url.host().to_owned(), url.port());
-    if let Ok(address) = host.parse::<IpAddr>() {
-        return Ok(vec![SocketAddr::new(address, port)]);
+
+    /// Returns whether only other URLs have pending lookups.
+    pub(super) fn is_overtaken_by(&self, url: &Url) -> bool {
+        !self.0.is_empty() && !self.is_pending(url)
     }
-    let wait_max = time_left(due)?;
-    // The C library takes no deadline. After a timeout, the thread exits when the resolver returns.
-    let (sender, receiver) = bounded(1);
-    spawn_background("resolver", move || {
-        let _sent = sender.send(hosts::look_up(&host, port));
-    })?;
-    let late = |_| {
-        let text = format!(
-            "the lookup of {} timed out: check the name servers",
-            url.host()
-        );
-        io::Error::other(text)
-    };
-    Ok(receiver.recv_timeout(wait_max).map_err(late)??)
+
+    /// As [`look_up`], but continues a pending lookup of the URL.
+    pub(super) fn wait(&mut self, url: &Url, due: Instant) -> Result<Vec<SocketAddr>, ClientError> {
+        if socket_file(url.as_str()).is_some() {
+            return Ok(Vec::new());
+        }
+        let (host, port) = (url.host().to_owned(), url.port());
+        if let Ok(address) = host.parse::<IpAddr>() {
+            return Ok(vec![SocketAddr::new(address, port)]);
+        }
+        let wait_max = time_left(due)?;
+        let receiver = match self.0.remove(url.as_str()) {
+            Some(receiver) => receiver,
+            None => {
+                // The C library takes no deadline. The thread exits when the resolver returns.
+                let (sender, receiver) = bounded(1);
+                spawn_background("resolver", move || {
+                    let _sent = sender.send(hosts::look_up(&host, port));
+                })?;
+                receiver
+            }
+        };
+        let found = receiver.recv_timeout(wait_max).unwrap_or_else(|_| {
+            self.0.insert(url.as_str().to_owned(), receiver);
+            Err(hosts::timed_out(url.host()))
+        });
+        Ok(found?)
+    }
 }

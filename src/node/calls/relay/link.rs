@@ -1,6 +1,7 @@
 //! A connection of the relay to a member of the source.
 
 use std::io;
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -21,6 +22,7 @@ use crate::client::ResponseFields;
 use crate::client::identity;
 use crate::io::dns::resolve;
 use crate::io::executor::timeout;
+use crate::io::hosts;
 use crate::io::net::TcpStream;
 use crate::limits::{EDGE_OUTPUT_BYTES_MAX, EDGE_STREAM_TURN_BYTES};
 use crate::tls::Connector;
@@ -31,8 +33,10 @@ const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 const CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
 /// Time for TCP to connect to one address.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
-/// Time for the name, TCP and TLS of one URL, and again for its cluster id.
+/// Time for each step at one URL: the lookup, TCP and TLS, and the cluster id.
 const DIAL_TIME_MAX: Duration = Duration::from_secs(3);
+/// Time for the lookup if no other URL is left. A silent name server takes 5 s.
+const LAST_LOOKUP_TIME_MAX: Duration = Duration::from_secs(10);
 /// Silence of the source before a ping, and time for the response. By default, etcd allows one ping in 5 seconds.
 const PINGS: (Duration, Duration) = (Duration::from_secs(6), Duration::from_secs(4));
 
@@ -55,12 +59,43 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket for S {}
 
 impl Link {
     /// Connects to a URL of the source, for a client with this verified name. Fails unless it reaches `cluster`.
+    ///
+    /// Each client has its own connection. So that none waits for a name server or a silent address, the address that
+    /// worked last is tried before the lookup.
     pub(super) async fn dial(
         edge: Rc<Edge>,
         source: Arc<MigrationSource>,
         place: usize,
         cluster: u64,
         name: Option<Arc<str>>,
+        is_last_url: bool,
+    ) -> io::Result<Link> {
+        let dial = |addresses| Link::dial_any(&edge, &source, place, addresses, cluster, &name);
+        let mut failed = None;
+        if let Some(known) = source.address(place) {
+            match dial(vec![known]).await {
+                Ok(link) => return Ok(link),
+                Err(error) => failed = Some((known, error)),
+            }
+        }
+        let mut addresses = look_up(source.url(place), is_last_url).await?;
+        match failed.filter(|(known, _)| addresses.contains(known)) {
+            Some((known, error)) => {
+                addresses.retain(|address| *address != known);
+                dial(addresses).await.or(Err(error))
+            }
+            None => dial(addresses).await,
+        }
+    }
+
+    /// Uses the first of the addresses that accepts, and remembers it if it belongs to `cluster`.
+    async fn dial_any(
+        edge: &Rc<Edge>,
+        source: &MigrationSource,
+        place: usize,
+        addresses: Vec<SocketAddr>,
+        cluster: u64,
+        name: &Option<Arc<str>>,
     ) -> io::Result<Link> {
         let admission = edge.reserve(None);
         let admission =
@@ -72,7 +107,7 @@ impl Link {
         let tls = url
             .is_secure()
             .then(|| &source.connectors[certificate.place]);
-        let socket = timeout(DIAL_TIME_MAX, connect(&url, tls))
+        let (address, socket) = timeout(DIAL_TIME_MAX, connect(&url, addresses, tls))
             .await
             .map_err(io::Error::other)??;
         let now = edge.clock.now();
@@ -91,8 +126,9 @@ impl Link {
             liveness: Liveness::heard_at(now),
             _admission: admission,
         };
-        let found = timeout(DIAL_TIME_MAX, probe::cluster_id(&mut link, &edge)).await;
+        let found = timeout(DIAL_TIME_MAX, probe::cluster_id(&mut link, edge)).await;
         identity::check(found.map_err(io::Error::other)??, cluster)?;
+        source.set_address(place, Some(address));
         Ok(link)
     }
 
@@ -179,17 +215,30 @@ impl Link {
     }
 }
 
-async fn connect(url: &Url, tls: Option<&Connector>) -> io::Result<Box<dyn Socket>> {
+async fn look_up(url: &Url, is_last_url: bool) -> io::Result<Vec<SocketAddr>> {
+    let time_max = match is_last_url {
+        true => LAST_LOOKUP_TIME_MAX,
+        false => DIAL_TIME_MAX,
+    };
+    let found = timeout(time_max, resolve(url.host(), url.port())).await;
+    found.map_err(|_| hosts::timed_out(url.host()))?
+}
+
+async fn connect(
+    url: &Url,
+    addresses: Vec<SocketAddr>,
+    tls: Option<&Connector>,
+) -> io::Result<(SocketAddr, Box<dyn Socket>)> {
     let mut failure = io::ErrorKind::NotFound.into();
-    for address in resolve(url.host(), url.port()).await? {
+    for address in addresses {
         match (
             timeout(CONNECT_TIME_MAX, TcpStream::connect(address)).await,
             tls,
         ) {
             (Ok(Ok(stream)), Some(tls)) => {
-                return Ok(Box::new(tls.connect(url.host(), stream).await?));
+                return Ok((address, Box::new(tls.connect(url.host(), stream).await?)));
             }
-            (Ok(Ok(stream)), None) => return Ok(Box::new(stream)),
+            (Ok(Ok(stream)), None) => return Ok((address, Box::new(stream))),
             (Ok(Err(error)), _) => failure = error,
             (Err(elapsed), _) => failure = io::Error::other(elapsed),
         }

@@ -305,7 +305,14 @@ impl Relay {
         if let Some(url) = untried.pop() {
             let (edge, source) = (Rc::clone(&self.edge), Arc::clone(&self.source));
             let name = self.client.common_name.clone();
-            let dial = Link::dial(edge, source, url, self.gate.source, name);
+            let dial = Link::dial(
+                edge,
+                source,
+                url,
+                self.gate.source,
+                name,
+                untried.is_empty(),
+            );
             self.dial = Some((url, Box::pin(dial)));
             return;
         }
@@ -347,6 +354,7 @@ impl Relay {
 
     fn note_failure(&mut self, url: usize, error: &io::Error) {
         self.source.avoid(url, self.now);
+        self.source.set_address(url, None);
         let url = self.source.url(url).as_str();
         self.failure = format!("{url}: {error}");
         self.edge.notes.source_failure(url, error);
@@ -368,6 +376,10 @@ impl Relay {
                     is_unavailable |= call.take_response(event);
                 }
             });
+            // The name may have other members.
+            if is_unavailable {
+                self.source.set_address(link.place, None);
+            }
             // A member that has lost its leader keeps its connections, so the client would never try another one.
             if is_unavailable && may_retire {
                 self.source.avoid(link.place, self.now);

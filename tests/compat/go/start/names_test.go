@@ -4,10 +4,12 @@ package start
 
 import (
 	"context"
+	"errors"
 	"net"
 	"os"
 	"os/exec"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -29,9 +31,14 @@ func reach(t *testing.T, m *member.Member, name string) {
 		exec.Command(m.Kind.Binary, append([]string{"ctl"}, words...)...),
 		exec.Command(load, "put", "--total=10", "--endpoints", name+":"+port),
 	} {
-		if out, err := command.CombinedOutput(); err != nil {
-			t.Errorf("%s: %v\n%s", command, err, out)
-		}
+		succeed(t, command)
+	}
+}
+
+func succeed(t *testing.T, command *exec.Cmd) {
+	t.Helper()
+	if out, err := command.CombinedOutput(); err != nil {
+		t.Errorf("%s: %v\n%s", command, err, out)
 	}
 }
 
@@ -55,6 +62,68 @@ func TestSlowNameServer(t *testing.T) {
 		return dnsmessage.RCodeSuccess
 	})
 	reach(t, m, "slow.test.")
+}
+
+// TestUnansweredLookup: an endpoint whose lookup hangs does not hide the next one.
+func TestUnansweredLookup(t *testing.T) {
+	m := member.Cluster(t, member.Subject(t), 1)[0]
+	serveNames(t, "test", func(string) dnsmessage.RCode {
+		<-t.Context().Done()
+		return dnsmessage.RCodeServerFailure
+	})
+	// The lookup would fail only after the command.
+	replace(t, "/etc/resolv.conf", "nameserver 127.0.0.1\noptions timeout:30 attempts:2\n")
+	words := []string{"put", "key", "value", "--endpoints", "gone.test.:2379," + m.Address, "--command-timeout=20s"}
+	succeed(t, exec.Command(member.Etcdctls(t)[0], words...))
+	succeed(t, exec.Command(m.Kind.Binary, append([]string{"ctl"}, words...)...))
+}
+
+// TestSlowLookupBeforeSilentEndpoints: endpoints that are tried during a lookup do not use up the command's time.
+func TestSlowLookupBeforeSilentEndpoints(t *testing.T) {
+	m := member.Cluster(t, member.Subject(t), 1)[0]
+	serveNames(t, "test", func(string) dnsmessage.RCode {
+		time.Sleep(300 * time.Millisecond)
+		return dnsmessage.RCodeSuccess
+	})
+	silent := member.Must(net.Listen("tcp", "127.0.0.1:0"))
+	defer silent.Close()
+	endpoints := strings.Replace(m.Address, "127.0.0.1", "slow.test.", 1) + "," + silent.Addr().String()
+	succeed(t, exec.Command(m.Kind.Binary, "ctl", "get", "key", "--endpoints", endpoints, "--dial-timeout=1m", "--command-timeout=30s"))
+}
+
+// TestNameOfSource: clients pass through to the source of a migration although its lookup is slow. After that, new clients
+// need no lookup.
+func TestNameOfSource(t *testing.T) {
+	source := member.ClusterOf(t, member.Newest(t), 1, member.Options{AdvertiseOwnURL: true})[0]
+	var isBroken atomic.Bool
+	serveNames(t, "test", func(string) dnsmessage.RCode {
+		if isBroken.Load() {
+			return dnsmessage.RCodeServerFailure
+		}
+		// The server takes the two queries of a lookup in turn.
+		time.Sleep(1700 * time.Millisecond)
+		return dnsmessage.RCodeSuccess
+	})
+	flags := []string{"--migrate-from", strings.Replace(source.URL(), "127.0.0.1", "source.test.", 1)}
+	m := member.ClusterOf(t, member.Subject(t), 1, member.Options{AdvertiseOwnURL: true, Flags: flags})[0]
+	words := []string{"--from", source.URL(), "--endpoints", m.URL()}
+	copier := exec.CommandContext(t.Context(), m.Kind.Binary, append([]string{"migrate", "start"}, words...)...)
+	member.Must(0, copier.Start())
+	t.Cleanup(func() { _ = copier.Wait() })
+	member.Await(t, func() error {
+		out, _ := exec.Command(m.Kind.Binary, append([]string{"migrate", "status", "-w", "json"}, words...)...).CombinedOutput()
+		if !strings.Contains(string(out), `"following"`) {
+			return errors.New(string(out))
+		}
+		return nil
+	})
+	for _, key := range []string{"slow", "broken"} {
+		isBroken.Store(key == "broken")
+		succeed(t, exec.Command(member.Etcdctls(t)[0], "put", key, "value", "--endpoints", m.URL(), "--command-timeout=30s"))
+		if member.Must(connect(t, source).Get(t.Context(), key)).Count != 1 {
+			t.Errorf("the source lacks the key %q", key)
+		}
+	}
 }
 
 // TestPeerNamesInHostsFile: members that know each other by names with a trailing dot form a cluster.
