@@ -1,7 +1,8 @@
 //! Clients with many large writes at once: large values, or failed compares with large and small responses.
 //!
 //! Some of them cancel their puts, and then delete the key. If one leader has had all these requests, no cancelled put
-//! may follow the deletion. Across a link or an election, a lost write is sent again and may be late.
+//! may follow the deletion. Across a link, an election or a resumption, a write without an effect is tried again, and
+//! may be late.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use kontiki_engine::shard::event::{Answer, Request};
 
 use super::checker::history::value_of;
 use super::checker::{Promise, Verdict, broken};
+use super::clock::Moment;
 use super::cluster::{Cluster, Next};
 use super::workload::key;
 
@@ -32,6 +34,8 @@ pub(super) struct Flood {
     puts: Range<u32>,
     /// Term of its member, if that was the leader.
     term: Option<Term>,
+    /// That member, and its election or last resumption.
+    tenure: (usize, Option<Moment>),
     deletion: Option<u32>,
     deleted_at: Option<i64>,
     last_put_at: i64,
@@ -71,6 +75,7 @@ impl Cluster {
                 calls,
                 puts,
                 term,
+                tenure: (number, self.leads_since(number)),
                 ..Flood::default()
             };
             let after = self.link_dice.around(PATIENCE);
@@ -110,6 +115,10 @@ impl Cluster {
     }
 
     pub(super) fn flood_answered(&mut self, answer: &Answer) -> Verdict {
+        let (leader, since) = self.flood.tenure;
+        if self.leads_since(leader) != since {
+            return Ok(());
+        }
         let (flood, operation, revision) = (
             &mut self.flood,
             answer.ticket.request,
