@@ -132,6 +132,14 @@ impl Cluster {
                     continue;
                 }
                 Notice::NearLimit { .. } => continue,
+                Notice::FitLeader(_) => {
+                    self.statistics.fitness_transfers += 1;
+                    self.line(
+                        number,
+                        What::Says("hands over to a member that reaches the root"),
+                    );
+                    continue;
+                }
                 Notice::LargerLeader(_) => {
                     self.line(number, What::Says("hands over to a larger budget"));
                     continue;

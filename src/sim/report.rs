@@ -132,6 +132,8 @@ statistics! {
     timeout_changes,
     /// Transfers of leadership to a higher priority.
     priority_transfers,
+    /// Transfers of a prefix shard to a member that can follow the root shard.
+    fitness_transfers,
     /// Members that were removed and ended.
     removals,
     /// Transfers of leadership that were acknowledged.

@@ -136,6 +136,8 @@ pub enum Defect {
     CancelledWriteKept,
     /// A follower builds the response to a failed compare at its newest revision.
     ResponseBuiltAtNewest,
+    /// The leader of a prefix shard stays while its replica of the root shard has no leader.
+    UnfitLeaderStays,
 }
 
 impl Defect {
@@ -210,6 +212,7 @@ impl Defect {
         Defect::RenewalBehindForwards,
         Defect::CancelledWriteKept,
         Defect::ResponseBuiltAtNewest,
+        Defect::UnfitLeaderStays,
     ];
 }
 

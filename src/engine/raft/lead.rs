@@ -37,6 +37,8 @@ pub(super) struct Leading {
     pub(super) transfer: Option<Transfer>,
     /// Members that were asked to take over and did not. Others are asked first.
     pub(super) declined: BTreeSet<MemberId>,
+    /// Voters that would lead badly. They come last as successors.
+    pub(super) unfit: BTreeSet<MemberId>,
     /// Set once a successor was asked to campaign in this term: the leader's lease is void from then on.
     pub(super) lease_forfeited: bool,
     /// Index of the entry that removes a member, and that member.

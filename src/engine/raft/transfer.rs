@@ -88,7 +88,7 @@ impl Raft {
             return Err(TransferError::InProgress);
         }
         let to = to
-            .or_else(|| self.best_successor())
+            .or_else(|| self.best_successor(|_| true))
             .ok_or(TransferError::NoSuccessor)?;
         if to == self.id {
             return Err(TransferError::LeadsAlready);
@@ -213,22 +213,27 @@ impl Raft {
             && self.membership().is_majority(&others())
     }
 
-    /// Returns the best of the recently active voters. A voter that
-    /// declined comes last: asked each time, it would keep leadership here for ever. Once all have declined, all are
-    /// asked again.
-    fn best_successor(&mut self) -> Option<MemberId> {
+    /// Tells a leader which voters are unfit to lead.
+    pub fn set_unfit(&mut self, unfit: BTreeSet<MemberId>) {
+        self.leading.unfit = unfit;
+    }
+
+    /// Returns the best of the eligible voters that were recently active. A voter that declined comes last: asked each
+    /// time, it would keep leadership here for ever. Once all have declined, all are asked again.
+    pub fn best_successor(&mut self, is_eligible: impl Fn(MemberId) -> bool) -> Option<MemberId> {
         let declined = &self.leading.declined;
         let untried = self.best_of(
             self.active_voters()
-                .filter(|(id, _)| !declined.contains(id)),
+                .filter(|(id, _)| is_eligible(*id) && !declined.contains(id)),
         );
         untried.or_else(|| {
             self.leading.declined.clear();
-            self.best_of(self.active_voters())
+            self.best_of(self.active_voters().filter(|(id, _)| is_eligible(*id)))
         })
     }
 
-    /// Returns the follower with the highest priority among those that keep up, then the longest log, then the highest id.
+    /// Returns the best follower among those that keep up: a fit one, with the highest priority. Then the longest log
+    /// counts, and then the highest id.
     fn best_of<'a>(
         &self,
         followers: impl Iterator<Item = (MemberId, &'a Progress)>,
@@ -236,7 +241,7 @@ impl Raft {
         let priority = |id, progress: &Progress| {
             let keeps_up = self.lag(id) <= SUCCESSOR_LAG_MAX
                 && self.now.since(progress.last_heard) <= 2 * self.heartbeat_interval;
-            keeps_up.then(|| self.priority(id))
+            keeps_up.then(|| (!self.leading.unfit.contains(&id), self.priority(id)))
         };
         let best =
             followers.max_by_key(|&(id, progress)| (priority(id, progress), progress.matched, id));
@@ -289,7 +294,7 @@ impl Raft {
     /// Lets another member campaign at once when this leader leaves the group. Members that know of its removal ignore
     /// its messages, so this comes first.
     pub(super) fn hand_over_on_removal(&mut self, outputs: &mut Vec<Output>) {
-        if let Some(to) = self.best_successor() {
+        if let Some(to) = self.best_successor(|_| true) {
             self.send_timeout_now(to, outputs);
         }
     }

@@ -294,6 +294,12 @@ pub enum Notice {
         "transferring leadership to member {0}, because this member has reached its --memory-budget-bytes"
     )]
     LargerLeader(MemberId),
+    /// This leader of a prefix shard hands over, because it cannot follow the root shard.
+    #[error(
+        "transferring leadership to member {0}, because this member's replica of the root shard has no leader or lags; \
+         check its links to the other members"
+    )]
+    FitLeader(MemberId),
     /// Cursors below the floor were ended.
     #[error(
         "ended large reads at a compacted revision, and any watch that lags there, because the quota or the memory budget \
@@ -436,7 +442,7 @@ pub struct MemoryReport {
     pub budget_bytes: u64,
     /// Size of this shard's keyspace at which the budget is exhausted.
     pub capacity_bytes: u64,
-    /// False while the follower stops, or its disk is full.
+    /// False while the follower stops, its disk is full, or it cannot follow the root shard.
     pub may_lead: bool,
 }
 

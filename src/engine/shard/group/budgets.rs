@@ -46,6 +46,14 @@ impl Budgets {
     pub(crate) fn majority_bytes(&self) -> u64 {
         self.majority_bytes.unwrap_or(u64::MAX)
     }
+
+    pub(crate) fn has_report(&self, id: MemberId) -> bool {
+        self.reports.contains_key(&id)
+    }
+
+    pub(super) fn may_lead(&self, id: MemberId) -> bool {
+        self.reports.get(&id).is_none_or(|report| report.may_lead)
+    }
 }
 
 impl MemoryReport {
@@ -84,6 +92,9 @@ impl Shard {
         if self.raft.role() == Role::Leader {
             let reports = &mut self.group.budgets.reports;
             reports.retain(|id, _| self.raft.membership().contains(*id));
+            let voters = self.other_voters().map(|(id, _)| id);
+            let unfit = voters.filter(|id| !self.is_fit_to_lead(*id)).collect();
+            self.raft.set_unfit(unfit);
             self.update_majority_capacity(now);
             self.hand_over_if_full(now);
         } else if let Some(leader) = self.raft.leader()
@@ -194,10 +205,8 @@ impl Shard {
         }
         // Without reports, only an older build is sure not to hand the leadership back.
         let eligible = larger.filter(|&(id, report)| {
-            report.map_or(self.has_older_build(id, Feature::MemoryReports), |report| {
-                report.may_lead
-            }) && self.has_caught_up(id)
-                && !self.state.cluster.leaving_at_head().contains(&id)
+            (report.is_some() || self.has_older_build(id, Feature::MemoryReports))
+                && self.may_take_over(id)
         });
         let best = eligible.max_by_key(|&(id, report)| {
             let is_untried = asked.is_none_or(|(last, _)| last != id);

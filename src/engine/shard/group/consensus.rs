@@ -148,7 +148,7 @@ impl Shard {
         if self.settings.shard == ShardId::ROOT {
             self.lead_leases();
         } else {
-            self.sharding.following.lead(self.requests.pending.now);
+            self.sharding.following.lead();
         }
         self.leases.begin_tenure(self.raft.term());
     }

@@ -107,9 +107,23 @@ impl Shard {
         }
     }
 
-    /// Returns whether leadership must not come to this member: its disk is full, or it stops.
+    /// Returns whether leadership must not come to this member: its disk is full, it stops, or it cannot follow the root
+    /// shard.
     pub(super) fn is_unfit_to_lead(&self) -> bool {
-        self.storage.is_full() || self.stopping || self.group.preference.is_leaving
+        self.storage.is_full()
+            || self.stopping
+            || self.group.preference.is_leaving
+            || !self.reaches_root()
+    }
+
+    /// Returns whether a follower is fit to lead, by its last report. A follower without a report counts as fit.
+    pub(super) fn is_fit_to_lead(&self, id: MemberId) -> bool {
+        self.group.budgets.may_lead(id) && !self.state.cluster.leaving_at_head().contains(&id)
+    }
+
+    /// Returns whether a leader that could also stay may hand over to this follower.
+    pub(in crate::shard) fn may_take_over(&self, id: MemberId) -> bool {
+        self.is_fit_to_lead(id) && self.has_caught_up(id)
     }
 
     /// Returns the priority that this member reports.
@@ -136,10 +150,9 @@ impl Shard {
         let voters = self.raft.membership().voters.iter().copied();
         let is_eligible = |id: &MemberId| {
             self.raft.priority(*id) > self.raft.priority(self.raft.id())
-                && self.has_caught_up(*id)
+                && self.may_take_over(*id)
                 && !self.is_too_small_to_lead(*id)
                 && !self.group.preference.is_paused(*id, now)
-                && !self.state.cluster.leaving_at_head().contains(id)
         };
         voters
             .filter(is_eligible)

@@ -30,11 +30,6 @@ use crate::shard::state::revision_pairs::RevisionPair;
 /// Time between two pairs of revisions, while this shard is written to.
 const PAIR_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Election timeouts after which a leader checks that its replica of the root shard keeps up.
-const CHECK_TIMEOUTS: u32 = 2;
-/// Election timeouts without a successful check after which it hands over.
-const STUCK_TIMEOUTS: u32 = 5;
-
 /// State of a leader, until it steps down.
 #[derive(Default)]
 pub(in crate::shard) struct Following {
@@ -54,8 +49,6 @@ pub(in crate::shard) struct Following {
     /// Work that views have caused, in their order. The leader asks nothing before it is done.
     due: VecDeque<Due>,
     next_pair: Instant,
-    /// Time of the last linearizable view, or of the election.
-    checked: Instant,
 }
 
 #[derive(Default)]
@@ -79,8 +72,7 @@ enum Due {
 }
 
 impl Following {
-    pub(in crate::shard) fn lead(&mut self, now: Instant) {
-        self.checked = now;
+    pub(in crate::shard) fn lead(&mut self) {
         self.leads = true;
     }
 
@@ -164,27 +156,8 @@ impl Shard {
                     following.seen.is_none()
                         || !following.waiting.is_empty()
                         || self.revision_to_pair().is_some()
-                        || self.is_unchecked_for(CHECK_TIMEOUTS)
                 }
             }
-    }
-
-    fn is_unchecked_for(&self, timeouts: u32) -> bool {
-        self.requests
-            .pending
-            .now
-            .since(self.sharding.following.checked)
-            >= timeouts * self.raft.timeout_ceiling()
-    }
-
-    /// Hands over if this member's replica of the root shard lags, so that the whole shard does not wait for it.
-    pub(super) fn hand_over_if_stuck(&mut self, now: Instant) {
-        if self.sharding.following.leads
-            && self.is_unchecked_for(STUCK_TIMEOUTS)
-            && self.raft.transfer_leader(None, now).is_ok()
-        {
-            self.sharding.following.checked = now;
-        }
     }
 
     /// Returns whether a linearizable view lacks entries that this log names. Then an operator has accepted their loss.
@@ -255,9 +228,6 @@ impl Shard {
             return;
         };
         following.seen = Some(view.index);
-        if lane == Lane::Check {
-            following.checked = self.requests.pending.now;
-        }
         following.group = Some(view.group);
         following.has_new_group = true;
         if !view.has_all_ended {

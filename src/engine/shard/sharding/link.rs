@@ -36,7 +36,6 @@ pub(super) struct Link {
     paused_until: [Instant; 2],
     next_poll: Instant,
     is_poll_due: bool,
-    has_root_leader: bool,
     /// Users and roles, with the index of their view.
     auth: Option<(Index, Arc<AuthTable>)>,
     /// Index that the log demanded of them at the last poll.
@@ -132,10 +131,6 @@ impl Shard {
     }
 
     pub(super) fn tick_link(&mut self, now: Instant) {
-        // Without a leader in the root shard, no other member would do better.
-        if self.sharding.link.has_root_leader {
-            self.hand_over_if_stuck(now);
-        }
         self.sharding.link.is_poll_due |= now >= self.sharding.link.next_poll;
         for lane in [Lane::Poll, Lane::Check] {
             if self.sharding.link.asked[lane as usize]
@@ -158,7 +153,7 @@ impl Shard {
                 Lane::Poll => {
                     link.is_poll_due || link.polled_for != self.state.cluster.root_auth_at_head()
                 }
-                Lane::Check => !link.unidentified.is_empty(),
+                Lane::Check => !link.unidentified.is_empty() || self.is_check_due(),
             };
             if is_free && (is_due || self.leader_has_question(lane)) {
                 self.ask_in(lane);
@@ -219,7 +214,7 @@ impl Shard {
             return self.question_failed(lane);
         };
         self.copy_auth(&view);
-        self.sharding.link.has_root_leader = view.group.leader.is_some();
+        self.sharding.fitness.has_root_leader = view.group.leader.is_some();
         if lane == Lane::Check && self.has_root_lost_entries(&view) {
             // If this is refused, the next check tries again.
             let _appended =
@@ -227,6 +222,7 @@ impl Shard {
             return self.question_failed(lane);
         }
         if lane == Lane::Check {
+            self.sharding.fitness.checked = Some(self.requests.pending.now);
             self.take_identified(&view.callers);
         }
         self.plan_following(lane, *view);

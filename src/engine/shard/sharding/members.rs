@@ -87,7 +87,8 @@ impl Shard {
         if self.state.cluster.leaving().contains(&self.raft.id())
             && !self.requests.members.has_removals()
         {
-            let to = self.staying_voters().next();
+            let staying: Vec<MemberId> = self.staying_voters().collect();
+            let to = self.raft.best_successor(|id| staying.contains(&id));
             // Refused unless this member leads.
             let _handing_over = to.map(|to| self.raft.transfer_leader(Some(to), now));
         }
@@ -183,8 +184,7 @@ impl Shard {
     pub(super) fn balance_leaders(&mut self, now: Instant) {
         let wanted = self
             .wanted_leader()
-            .filter(|id| *id != self.raft.id() && self.has_caught_up(*id))
-            .filter(|id| !self.is_too_small_to_lead(*id));
+            .filter(|id| self.may_take_over(*id) && !self.is_too_small_to_lead(*id));
         let Members {
             successor,
             handed_to,

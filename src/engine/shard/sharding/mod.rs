@@ -7,6 +7,7 @@
 //! link     prefix shard, each replica   asks the root shard; keeps a copy of users and roles
 //! root     root shard, each replica     responds with a view of its committed state
 //! follow   prefix shard, leader         turns the views into entries
+//! fitness  prefix shard, each replica   moves the leadership away from a member that cannot follow
 //! spread   root shard, each replica     holds a client's response until all shards have followed
 //! members  leaders                      keep the same members in all groups, and the leaders on different members
 //! ```
@@ -27,6 +28,7 @@ pub(super) mod prefixes;
 mod link;
 pub(super) mod root;
 
+mod fitness;
 mod follow;
 mod members;
 mod spread;
@@ -39,6 +41,7 @@ use crate::base::{Instant, ShardId};
 pub(super) struct Sharding {
     outbox: Outbox,
     link: link::Link,
+    fitness: fitness::Fitness,
     pub(super) following: follow::Following,
     spreads: spread::Spreads,
     members: members::Members,
@@ -96,6 +99,7 @@ impl Shard {
             self.hand_over_before_leaving(now);
         } else {
             self.tick_link(now);
+            self.hand_over_if_unfit(now);
             self.balance_leaders(now);
         }
     }

@@ -44,7 +44,7 @@ impl Cluster {
         let mut cluster = Cluster {
             group: Group {
                 members: (1..=count).map(start).collect(),
-                cut_off: BTreeSet::new(),
+                ..Group::default()
             },
             now_ms: 0,
             delay_ms: 1,

@@ -21,6 +21,8 @@ use crate::never_true;
 pub(crate) struct Group {
     pub(crate) members: BTreeMap<MemberId, Driver>,
     pub(crate) cut_off: BTreeSet<MemberId>,
+    /// Two members that cannot reach each other.
+    pub(crate) cut_link: BTreeSet<MemberId>,
 }
 
 pub(crate) fn settings_of(id: u64, count: u64, recent_bytes_max: usize) -> Settings {
@@ -59,7 +61,7 @@ impl Group {
         };
         let mut group = Group {
             members: (1..=count).map(start).collect(),
-            cut_off: BTreeSet::new(),
+            ..Group::default()
         };
         group.run(Duration::from_secs(4));
         group
@@ -91,7 +93,7 @@ impl Group {
                 return;
             }
             for (from, to, message) in mail {
-                let lost = loses(to, &message);
+                let lost = loses(to, &message) || self.cut_link == [from, to].into();
                 if !lost && !self.cut_off.contains(&from) && !self.cut_off.contains(&to) {
                     self.deliver(from, to, message);
                 }

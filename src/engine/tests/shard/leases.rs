@@ -1,6 +1,5 @@
 //! Leases in time: never over early, over in the end, and counted by the leader alone.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -143,7 +142,7 @@ fn time_over_leaders_with_checkpoints() {
         };
         let mut group = Group {
             members: (1..=3).map(start).collect(),
-            cut_off: BTreeSet::new(),
+            ..Group::default()
         };
         group.run(4 * SECOND);
         let (old, follower) = (group.leader(), group.followers()[0]);
@@ -276,7 +275,7 @@ fn shortest_time_of_a_lease() {
     };
     let mut group = Group {
         members: (1..=3).map(start).collect(),
-        cut_off: BTreeSet::new(),
+        ..Group::default()
     };
     group.run(12 * SECOND);
     if group.leader() == MemberId(3) {
@@ -429,7 +428,7 @@ fn unknown_level_is_not_an_old_one() {
     let start = |id| Driver::recover(Disk::default(), settings_of(id, 3, 1 << 20));
     let mut group = Group {
         members: (1..=3).map(|id| (MemberId(id), start(id))).collect(),
-        cut_off: BTreeSet::new(),
+        ..Group::default()
     };
     let number = group.ask(MemberId(1), grant(7));
     group.run(4 * SECOND);

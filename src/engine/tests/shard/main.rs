@@ -9,6 +9,7 @@ mod cluster;
 mod costs;
 mod driver;
 mod failover;
+mod fitness;
 mod flags;
 mod forward;
 mod group;

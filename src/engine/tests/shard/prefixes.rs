@@ -8,7 +8,8 @@ use kontiki_engine::base::{LeaseId, MemberId, ShardId};
 use kontiki_engine::keyspace::auth::{AuthError, Change};
 use kontiki_engine::keyspace::request::{KeyspaceError, PutRequest};
 use kontiki_engine::shard::event::{
-    Event, LeaseRequest, LocalRequest, MembershipRequest, Refusal, Request, Response, Ticket,
+    Event, LeaseRequest, LocalRequest, MembershipRequest, PeerMessage, Refusal, Request, Response,
+    Ticket,
 };
 use kontiki_engine::shard::{Prefixes, Settings};
 
@@ -74,27 +75,53 @@ impl Pair {
 
 /// Groups of both shards.
 #[derive(Default)]
-struct Groups {
-    root: Group,
-    prefix: Group,
+pub(crate) struct Groups {
+    pub(crate) root: Group,
+    pub(crate) prefix: Group,
 }
 
 impl Groups {
+    /// Returns a cluster whose leaders have spread.
+    pub(crate) fn settled(count: u64, configure: impl Fn(&mut Settings)) -> Groups {
+        let mut groups = Groups::default();
+        for id in 1..=count {
+            let mut settings = settings_of(id, count, 1 << 20);
+            configure(&mut settings);
+            groups.start_with(&settings);
+        }
+        groups.run(Duration::from_secs(30));
+        groups
+    }
+
     /// Starts a member with an empty directory. Without founders, it joins.
     fn start(&mut self, id: u64, founders: u64) {
+        self.start_with(&settings_of(id, founders, 1 << 20));
+    }
+
+    fn start_with(&mut self, settings: &Settings) {
         for (shard, group) in [(0, &mut self.root), (1, &mut self.prefix)] {
-            let settings = of_shard(shard, settings_of(id, founders, 1 << 20));
-            let mut driver = Driver::recover(Disk::default(), settings);
+            let mut driver = Driver::recover(Disk::default(), of_shard(shard, settings.clone()));
             driver.may_end = true;
-            group.members.insert(MemberId(id), driver);
+            group.members.insert(settings.identity.member, driver);
         }
     }
 
-    fn run(&mut self, span: Duration) {
+    pub(crate) fn run(&mut self, span: Duration) {
+        self.run_losing(span, ShardId::ROOT, |_, _| false);
+    }
+
+    /// Runs without the messages of one shard that `loses` selects.
+    pub(crate) fn run_losing(
+        &mut self,
+        span: Duration,
+        shard: ShardId,
+        mut loses: impl FnMut(MemberId, &PeerMessage) -> bool,
+    ) {
         let tick = Duration::from_millis(100);
         for _ in 0..span.as_millis() / tick.as_millis() {
-            self.root.run(tick);
-            self.prefix.run(tick);
+            for (own, group) in [(0, &mut self.root), (1, &mut self.prefix)] {
+                group.run_losing(tick, |to, message| shard.0 == own && loses(to, message));
+            }
             for (&id, root) in &mut self.root.members {
                 exchange(root, self.prefix.member(id));
             }
@@ -142,7 +169,7 @@ fn deliver(from: &mut Driver, to: &mut Driver) -> bool {
     has_mail
 }
 
-fn grant(id: i64) -> Request {
+pub(crate) fn grant(id: i64) -> Request {
     LeaseRequest::Grant {
         id: LeaseId(id),
         ttl_seconds: 100,
@@ -150,7 +177,7 @@ fn grant(id: i64) -> Request {
     .into()
 }
 
-fn leased(key: &'static str, id: i64) -> PutRequest {
+pub(crate) fn leased(key: &'static str, id: i64) -> PutRequest {
     PutRequest {
         key: key.into(),
         lease: LeaseId(id),
@@ -306,11 +333,7 @@ fn voter_stays_until_its_successor_votes() {
 /// Goal: the balancing of leaders does not return a shard to a member whose memory the other shards have filled.
 #[test]
 fn full_member_gets_no_shard() {
-    let mut groups = Groups::default();
-    for id in 1..=3 {
-        groups.start(id, 3);
-    }
-    groups.run(Duration::from_secs(30));
+    let mut groups = Groups::settled(3, |_| {});
     let small = groups.prefix.leader();
     let driver = groups.prefix.member(small);
     let (mut settings, now) = (driver.settings.clone(), driver.now);

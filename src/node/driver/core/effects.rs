@@ -86,6 +86,7 @@ impl Turns {
                 | Notice::AboveBudget { .. }
                 | Notice::NearLimit { .. }
                 | Notice::LargerLeader(_)
+                | Notice::FitLeader(_)
                 | Notice::CursorsEnded
                 | Notice::BlockRefused { .. }
                 | Notice::Refused { .. } => tracing::warn!("{notice}"),
