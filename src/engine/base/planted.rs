@@ -138,6 +138,8 @@ pub enum Defect {
     ResponseBuiltAtNewest,
     /// The leader of a prefix shard stays while its replica of the root shard has no leader.
     UnfitLeaderStays,
+    /// A new leader forgets the memory reports, and counts each voter as having room until it reports or times out.
+    ReportsErased,
 }
 
 impl Defect {
@@ -213,6 +215,7 @@ impl Defect {
         Defect::CancelledWriteKept,
         Defect::ResponseBuiltAtNewest,
         Defect::UnfitLeaderStays,
+        Defect::ReportsErased,
     ];
 }
 

@@ -4,11 +4,15 @@
 //! *capacity* instead: the size of the keyspace at which its budget is exhausted. The leader compares that with its own
 //! keyspace, so a report stays valid while the follower lags. A voter without a report counts as having room.
 //!
+//! A report describes a member, so it outlasts a change of the leader. A new leader does not know yet which followers are
+//! alive. If only their responses can decide whether a write has room, the write waits for them.
+//!
 //! Leadership moves only to a larger budget. Capacities cannot decide that, because leading takes memory itself.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::base::planted::Defect;
 use crate::base::{Feature, Instant, MemberId};
 use crate::raft::{Role, majority_size, majority_value};
 use crate::shard::Shard;
@@ -27,15 +31,17 @@ const FIRST_REPORTS_WAIT: Duration = Duration::from_millis(250);
 /// Shortest time between two attempts of a leader to hand over. Writes wait during each.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// State since the last change of the leader.
+/// The reports, and state since the last change of the leader.
 #[derive(Debug, Default)]
 pub(crate) struct Budgets {
     since: Instant,
-    /// Last report of this follower.
+    /// Last report of this follower to its leader.
     sent: Option<(MemoryReport, Instant)>,
     reports: BTreeMap<MemberId, MemoryReport>,
     /// Capacity that enough reachable followers have to form a majority with this leader.
     majority_bytes: Option<u64>,
+    /// Size of the keyspace from which on writes wait for the first responses of followers.
+    unsure_bytes: Option<u64>,
     /// Size of the keyspace from which on writes wait for a hand-over.
     hold_bytes: Option<u64>,
     /// Last attempt to hand over.
@@ -67,10 +73,14 @@ impl MemoryReport {
 }
 
 impl Shard {
-    /// Starts over after a change of the leader.
+    /// Notes a change of the leader.
     pub(in crate::shard) fn reset_budgets(&mut self, now: Instant) {
+        if self.settings.planted.has(Defect::ReportsErased) {
+            self.group.budgets.reports.clear();
+        }
         self.group.budgets = Budgets {
             since: now,
+            reports: std::mem::take(&mut self.group.budgets.reports),
             ..Budgets::default()
         };
         self.tick_budgets(now);
@@ -82,26 +92,41 @@ impl Shard {
         report: MemoryReport,
         now: Instant,
     ) {
-        if self.raft.role() == Role::Leader {
+        if self.raft.membership().contains(from) {
             self.group.budgets.reports.insert(from, report);
             self.tick_budgets(now);
         }
     }
 
+    /// Sends a report ahead of a vote, so that the candidate has it before its first write.
+    pub(super) fn report_to_candidate(&mut self, candidate: MemberId) {
+        if self.may_write(Feature::MemoryReports) {
+            let report = PeerMessage::Memory(self.own_report());
+            self.group.messages.push((candidate, report));
+        }
+    }
+
     pub(in crate::shard) fn tick_budgets(&mut self, now: Instant) {
+        let has_reports = self.may_write(Feature::MemoryReports);
+        let reports = &mut self.group.budgets.reports;
+        reports.retain(|id, _| has_reports && self.raft.membership().contains(*id));
         if self.raft.role() == Role::Leader {
-            let reports = &mut self.group.budgets.reports;
-            reports.retain(|id, _| self.raft.membership().contains(*id));
             let voters = self.other_voters().map(|(id, _)| id);
             let unfit = voters.filter(|id| !self.is_fit_to_lead(*id)).collect();
             self.raft.set_unfit(unfit);
             self.update_majority_capacity(now);
             self.hand_over_if_full(now);
         } else if let Some(leader) = self.raft.leader()
-            && self.may_write(Feature::MemoryReports)
+            && has_reports
         {
             self.report_budget(leader, now);
         }
+    }
+
+    /// Returns whether writes wait, because they have room only if certain followers respond to this new leader.
+    pub(in crate::shard) fn awaits_first_responses(&self) -> bool {
+        let unsure_bytes = self.group.budgets.unsure_bytes;
+        unsure_bytes.is_some_and(|bytes| self.state.keyspace.size_bytes() >= bytes)
     }
 
     /// Returns whether writes wait, because this leader is about to hand over to a member with room.
@@ -146,20 +171,41 @@ impl Shard {
     }
 
     fn update_majority_capacity(&mut self, now: Instant) {
+        let capacities = self.other_voters().filter_map(|(_, report)| report);
+        let least_bytes = capacities.map(|report| report.capacity_bytes).min();
+        let sure_bytes = self.majority_capacity(least_bytes.unwrap_or(u64::MAX), now);
+        let possible_bytes = self.majority_capacity(u64::MAX, now);
+        let budgets = &mut self.group.budgets;
+        budgets.unsure_bytes = sure_bytes.filter(|_| {
+            sure_bytes < possible_bytes && !self.settings.planted.has(Defect::ReportsErased)
+        });
+        // The loss of a majority is no lack of space, so the last value stays.
+        budgets.majority_bytes = possible_bytes.or(budgets.majority_bytes);
+    }
+
+    /// Returns the capacity of a reachable majority. A voter whose first response may still come counts with `awaited_bytes`.
+    fn majority_capacity(&self, awaited_bytes: u64, now: Instant) -> Option<u64> {
+        let Budgets { since, reports, .. } = &self.group.budgets;
         let capacity = |id: &MemberId| {
             if *id == self.raft.id() {
                 return Some(u64::MAX);
             }
+            let progress = self.raft.progress(*id)?;
+            let heard = progress.last_heard_counted;
             // The timeout in force may be short, and a short pause of a follower must not fail writes.
-            let silence = now.since(self.raft.progress(*id)?.last_heard_counted);
-            let report = self.group.budgets.reports.get(id);
-            (silence < self.raft.timeout_ceiling())
-                .then(|| report.map_or(u64::MAX, |report| report.capacity_bytes))
+            if now.since(heard.max(*since)) >= self.raft.timeout_ceiling() {
+                None
+            } else if progress.has_responded && heard >= *since {
+                Some(
+                    reports
+                        .get(id)
+                        .map_or(u64::MAX, |report| report.capacity_bytes),
+                )
+            } else {
+                Some(awaited_bytes)
+            }
         };
-        // The loss of a majority is no lack of space, so the last value stays.
-        if let Some(bytes) = majority_value(self.raft.membership().voters.iter().map(capacity)) {
-            self.group.budgets.majority_bytes = Some(bytes);
-        }
+        majority_value(self.raft.membership().voters.iter().map(capacity))
     }
 
     /// Hands over shortly before the budget is exhausted, so that no write fails.

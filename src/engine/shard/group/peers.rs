@@ -64,6 +64,9 @@ impl Shard {
     /// Sends what raft says, its entries attached.
     pub(in crate::shard) fn send_raft(&mut self, to: MemberId, message: Message) {
         let Body::Append(append) = &message.body else {
+            if matches!(message.body, Body::VoteResponse(vote) if vote.granted && !vote.pre) {
+                self.report_to_candidate(to);
+            }
             self.push_raft(to, message, Vec::new());
             return;
         };
@@ -374,6 +377,9 @@ impl Shard {
         }
         self.raft.step(from, message, now, &mut self.outputs);
         self.follow_raft(incoming);
+        if self.awaits_first_responses() {
+            self.tick_budgets(now);
+        }
         self.delays.note_message(&self.raft, from, now);
         if is_round_trip {
             self.delays.note_heartbeat_response(&self.raft, now);

@@ -127,6 +127,7 @@ impl Shard {
             && self.storage.log.staged_bytes() < SHARD_STAGED_BYTES_MAX / 2
             && !self.group.transfers.holds_writes()
             && !self.awaits_larger_leader()
+            && !self.awaits_first_responses()
             && self.has_auth()
             && !self.requests.announcement.is_unsent()
     }

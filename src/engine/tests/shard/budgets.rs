@@ -2,6 +2,7 @@
 
 use kontiki_engine::base::{FeatureLevel, LeaseId, MemberId};
 use kontiki_engine::keyspace::request::DeleteRangeRequest;
+use kontiki_engine::raft::Body;
 use kontiki_engine::shard::Settings;
 use kontiki_engine::shard::event::{
     Event, LeaseRequest, LocalRequest, MembershipRequest, Notice, PeerMessage, Refusal, Request,
@@ -11,6 +12,7 @@ use kontiki_engine::shard::event::{
 use crate::cluster::{Cluster, assert_renewed, renewal};
 use crate::driver::{Disk, Driver, everything, put};
 use crate::group::settings_of;
+use crate::resumption::suspend_and_resume;
 
 const SMALL: u64 = 500_000;
 const LARGE: u64 = 1_500_000;
@@ -149,6 +151,84 @@ fn small_follower_stops_no_majority() {
     cluster.heal();
     cluster.run(500);
     assert_holds(&mut cluster, LARGE);
+}
+
+/// Returns a cluster whose third member is far above its budget.
+fn overfull() -> Cluster {
+    let mut cluster = start(&[LARGE, LARGE, SMALL]);
+    grow_to(&mut cluster, 2 * SMALL);
+    cluster.run(500);
+    cluster
+}
+
+/// Goal: while the majority needs a full follower, no change of the leader lets a put pass. Deletions still work.
+#[test]
+fn new_leader_let_puts_pass() {
+    let changes: [fn(&mut Cluster); 3] = [
+        |cluster| {
+            suspend_and_resume(cluster);
+            cluster.lose(|_, _, _| false);
+        },
+        |cluster| {
+            move_leader(cluster, THIRD);
+            move_leader(cluster, FIRST);
+        },
+        |cluster| cluster.restart(FIRST, |_| {}),
+    ];
+    for change in changes {
+        let mut cluster = overfull();
+        cluster.group.cut_off.insert(SECOND);
+        cluster.run(1_500);
+        change(&mut cluster);
+        for _ in 0..30 {
+            assert_eq!(grow(&mut cluster), Err(Refusal::NoSpace));
+            cluster.run(100);
+        }
+        free(&mut cluster);
+        assert_holds(&mut cluster, SMALL);
+    }
+}
+
+/// Goal: the first leader after the loss of a large one has the report of its voter before its first write.
+#[test]
+fn report_comes_with_the_vote() {
+    let mut cluster = overfull();
+    move_leader(&mut cluster, SECOND);
+    cluster.restart(FIRST, |_| {});
+    cluster.run(500);
+    cluster.group.cut_off.insert(SECOND);
+    cluster.lose(|from, _, message| {
+        from == THIRD
+            && matches!(message, PeerMessage::Raft { message, .. } if matches!(message.body, Body::VoteRequest(_)))
+    });
+    // The put waits at the member that is about to be elected.
+    while cluster.group.member(FIRST).shard.raft().leader().is_some() {
+        cluster.run(1);
+    }
+    assert_eq!(grow(&mut cluster), Err(Refusal::NoSpace));
+}
+
+/// Goal: a put does not fail because the full follower is the first to respond to a new leader.
+#[test]
+fn large_follower_responds_late() {
+    for is_resumed in [false, true] {
+        let mut cluster = overfull();
+        if !is_resumed {
+            move_leader(&mut cluster, SECOND);
+        }
+        cluster.further_delay_ms = Box::new(|from, _| 300 * u64::from(from == SECOND));
+        if is_resumed {
+            suspend_and_resume(&mut cluster);
+            cluster.heal();
+        } else {
+            let request = Request::Local(LocalRequest::MoveLeader(FIRST));
+            cluster.group.ask(SECOND, request);
+        }
+        for _ in 0..20 {
+            assert_eq!(grow(&mut cluster), Ok(()));
+            cluster.run(50);
+        }
+    }
 }
 
 /// Goal: a learner neither stops writes nor makes room for them.
