@@ -2,10 +2,10 @@
 
 use std::sync::mpsc;
 
-use kontiki_engine::base::{MemberId, Term};
+use kontiki_engine::base::{LeaseId, MemberId, Term};
 use kontiki_engine::raft::Body;
 use kontiki_engine::shard::event::{
-    LocalRequest, MembershipRefusal, MembershipRequest, PeerMessage, Refusal,
+    LeaseRequest, LocalRequest, MembershipRefusal, MembershipRequest, PeerMessage, Refusal,
 };
 
 use crate::cluster::{Cluster, assert_renewed, renewal};
@@ -172,10 +172,15 @@ fn change_waits_for_responses() {
 #[test]
 fn abandoned_lease_ends() {
     let mut cluster = start(3);
+    cluster
+        .call(LEADER, LeaseRequest::Revoke(LeaseId(7)))
+        .0
+        .unwrap();
+    cluster.grant(25);
     let term = cluster.term();
     for _ in 0..20 {
         suspend_and_resume(&mut cluster);
-        cluster.run(4_000);
+        cluster.run(10_000);
     }
     assert_eq!(cluster.term(), term);
     let keyspace = cluster.group.member(LEADER).shard.keyspace();
