@@ -140,6 +140,8 @@ pub enum Defect {
     UnfitLeaderStays,
     /// A new leader forgets the memory reports, and counts each voter as having room until it reports or times out.
     ReportsErased,
+    /// A leader resumes its term after each stall of its links.
+    ResumesWithoutLimit,
 }
 
 impl Defect {
@@ -216,6 +218,7 @@ impl Defect {
         Defect::ResponseBuiltAtNewest,
         Defect::UnfitLeaderStays,
         Defect::ReportsErased,
+        Defect::ResumesWithoutLimit,
     ];
 }
 

@@ -140,6 +140,8 @@ pub struct Raft {
     has_older_builds: bool,
     /// See [`Raft::allow_resumption`].
     may_resume: bool,
+    /// Time of this member's last resumption, in any term.
+    resumed_at: Option<Instant>,
     identity: Identity,
     outages: Outages,
     prng: Prng,
@@ -211,6 +213,7 @@ impl Raft {
             reads: Reads::default(),
             has_older_builds: false,
             may_resume: true,
+            resumed_at: None,
             identity: Identity::new(config.confirmed, config.incarnations),
             outages: Outages::default(),
             prng: Prng::from_seed(config.seed),

@@ -11,10 +11,16 @@
 //!
 //! The suspended leader keeps its log and all its state of the term. So to consensus it is a leader whose messages were
 //! lost, and safety does not depend on the pre-votes. They only show that a majority is reachable in both directions.
+//!
+//! A leader whose links stall again and again would keep a term in which it mostly cannot serve. So resumptions are rare.
 
 use super::Raft;
 use super::types::{Output, Role, StepDown};
 use crate::base::Index;
+use crate::base::planted::Defect;
+
+/// Election timeouts after a resumption in which a lost quorum leads to an election.
+const RESUMPTION_TIMEOUTS: u32 = 10;
 
 impl Raft {
     /// Tells whether all members know [`Feature::Resumption`](crate::base::Feature::Resumption).
@@ -26,8 +32,14 @@ impl Raft {
     pub(super) fn on_quorum_lost(&mut self, outputs: &mut Vec<Output>) {
         let leading = std::mem::take(&mut self.leading);
         self.step_down(StepDown::LostQuorum, outputs);
+        let pause = RESUMPTION_TIMEOUTS * self.timeout_ceiling();
+        let is_repeated = self.resumed_at.is_some_and(|at| self.now.since(at) < pause);
         if !self.pre_vote {
             self.reset_election_timeout();
+        } else if is_repeated && !self.planted.has(Defect::ResumesWithoutLimit) {
+            // With the longest log, this member would win the election between two stalls.
+            self.election.leaderless.holds_back = true;
+            self.campaign_after(pause / 2);
         } else if self.may_resume {
             self.election.leaderless.suspended = Some(leading);
             self.pre_campaign(outputs);
@@ -46,7 +58,7 @@ impl Raft {
         let Some(mut leading) = self.election.leaderless.suspended.take() else {
             return false;
         };
-        leading.has_resumed = true;
+        (leading.has_resumed, self.resumed_at) = (true, Some(self.now));
         leading.excused = self.now;
         leading.heartbeat_due = self.now;
         leading.commit_moved = self.now;

@@ -36,6 +36,8 @@ pub(super) struct Leaderless {
     pub(super) votes: Option<BTreeSet<MemberId>>,
     /// State with which this member may [resume](super::resume) the present term.
     pub(super) suspended: Option<Leading>,
+    /// Whether this former leader lets its followers campaign first, because it has resumed only a short time ago.
+    pub(super) holds_back: bool,
 }
 
 /// State of elections, of a voter and of a candidate.
@@ -403,7 +405,8 @@ impl Raft {
             }
         }
         self.send_vote_response(from, &request, granted, outputs);
-        let misses_leader = self.leader.is_some() && !self.has_active_leader();
+        let misses_leader = self.leader.is_some() && !self.has_active_leader()
+            || self.election.leaderless.holds_back;
         if granted && !std::mem::replace(&mut self.election.has_yielded, true) {
             // The candidate needs time to store its own vote.
             let later = self.now + self.silence_max() / 2;

@@ -186,3 +186,50 @@ fn abandoned_lease_ends() {
     let keyspace = cluster.group.member(LEADER).shard.keyspace();
     assert_eq!(keyspace.lease_count(), 0);
 }
+
+/// Goal: a leader whose incoming links stall again and again resumes once, and is then replaced.
+#[test]
+fn stalling_leader_is_replaced() {
+    for (members, others_factor) in [(3, 1), (5, 1), (3, 3)] {
+        let mut cluster = Cluster::start(members, |settings| {
+            if settings.identity.member != LEADER {
+                settings.election_timeout *= others_factor;
+            }
+        });
+        let (moved, _) = cluster.call(cluster.group.leader(), LocalRequest::MoveLeader(LEADER));
+        moved.unwrap();
+        let mut has_led = Vec::new();
+        for _ in 0..10 {
+            let (hold, held) = mpsc::channel();
+            cluster.lose(move |from, to, message| {
+                to == LEADER && hold.send((0, from, message.clone())).is_ok()
+            });
+            cluster.run(1_400);
+            cluster.heal();
+            cluster.group.ask(LEADER, put("k", "v"));
+            let inbox = cluster.mail.entry(LEADER).or_default();
+            inbox.extend(held.try_iter());
+            cluster.run(400);
+            has_led.push(cluster.group.member(LEADER).shard.raft().leader() == Some(LEADER));
+        }
+        assert!(has_led[0] && !has_led[1..].contains(&true), "{has_led:?}");
+        assert_ne!(cluster.group.leader(), LEADER);
+    }
+}
+
+/// Goal: a leader that may not resume again is elected without delay, if no other member can win.
+#[test]
+fn second_gap_costs_no_timeout() {
+    let mut cluster = start(3);
+    cluster.group.cut_off.insert(MemberId(3));
+    suspend_and_resume(&mut cluster);
+    cluster.lose(|_, _, message| has_entries(message));
+    cluster.group.ask(LEADER, put("k", "v"));
+    cluster.run(500);
+    let term = cluster.term();
+    suspend_and_resume(&mut cluster);
+    cluster.lose(|_, _, _| false);
+    cluster.run(300);
+    assert_eq!(cluster.group.leader(), LEADER);
+    assert_eq!(cluster.term(), term.map(Term::next));
+}
