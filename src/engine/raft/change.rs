@@ -1,5 +1,7 @@
 //! Changes of the membership: one at a time, in force when appended, undone when cut off (dissertation, chapter 4).
 
+use std::collections::BTreeSet;
+
 use super::Raft;
 use super::membership::{Change, ChangeError, Membership};
 use super::message::Body;
@@ -63,14 +65,18 @@ impl Raft {
         self.send_heartbeats(outputs);
     }
 
-    /// Returns whether a majority of the voters after `change` has responded since [`Self::call_roll`].
+    /// Returns whether a majority of the voters after `change` has responded since [`Self::call_roll`]. The same must hold
+    /// after the `leaving` voters have gone too, unless no voter is left then.
     #[must_use]
-    pub fn has_present_majority(&self, change: &Change) -> bool {
+    pub fn has_present_majority(&self, change: &Change, leaving: &BTreeSet<MemberId>) -> bool {
         let followers = self.leading.progress.iter();
         let present = followers.filter_map(|(&id, progress)| progress.is_present.then_some(id));
         let present = present.chain([self.id]).collect();
-        let after = self.membership().after(change);
-        after.is_ok_and(|after| after.is_majority(&present))
+        self.membership().after(change).is_ok_and(|mut after| {
+            let is_enough_now = after.is_majority(&present);
+            after.voters.retain(|id| !leaving.contains(id));
+            is_enough_now && (after.voters.is_empty() || after.is_majority(&present))
+        })
     }
 
     /// Returns whether the newest change is uncommitted. The majorities before and after two changes need not have a

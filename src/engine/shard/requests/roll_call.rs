@@ -3,6 +3,8 @@
 //! A change is in force when it is appended. If its new majority needs a member that has just failed, the group commits
 //! nothing until that member returns. So the leader first sends heartbeats, and counts only the responses to those.
 
+use std::collections::BTreeSet;
+
 use super::pending::RequestKey;
 use crate::base::Instant;
 use crate::raft::Change;
@@ -35,11 +37,11 @@ impl Shard {
         let Some(change) = self.change_of_voters(request) else {
             return Attendance::Enough;
         };
-        let (now, members) = (self.requests.pending.now, &mut self.requests.members);
-        let call = members.roll_call.take();
+        let now = self.requests.pending.now;
+        let call = self.requests.members.roll_call.take();
         let call = call.filter(|call| (call.key, call.change) == (key, change));
         // Responses that have waited behind a long write or a pause are too old, and no reason to refuse.
-        let call = call.filter(|call| now < call.until || !self.raft.has_present_majority(&change));
+        let call = call.filter(|call| now < call.until || !self.has_enough_present(change));
         let call = call.unwrap_or_else(|| {
             self.raft.call_roll(&mut self.outputs);
             let until = now + self.raft.timeout_ceiling();
@@ -47,11 +49,23 @@ impl Shard {
         });
         if now >= call.until {
             Attendance::TooFew
-        } else if self.raft.has_present_majority(&change) {
+        } else if self.has_enough_present(change) {
             Attendance::Enough
         } else {
-            members.roll_call = Some(call);
+            self.requests.members.roll_call = Some(call);
             Attendance::Pending
+        }
+    }
+
+    /// Returns whether the roll call proves a majority. Removals that have begun cannot be refused any more, so a further
+    /// removal must leave a majority without their members.
+    fn has_enough_present(&self, change: Change) -> bool {
+        let leaving = self.state.cluster.leaving_at_head();
+        match change {
+            Change::Remove(id) if !leaving.contains(&id) => {
+                self.raft.has_present_majority(&change, leaving)
+            }
+            _ => self.raft.has_present_majority(&change, &BTreeSet::new()),
         }
     }
 

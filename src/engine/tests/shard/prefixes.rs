@@ -8,8 +8,8 @@ use kontiki_engine::base::{LeaseId, MemberId, ShardId};
 use kontiki_engine::keyspace::auth::{AuthError, Change};
 use kontiki_engine::keyspace::request::{KeyspaceError, PutRequest};
 use kontiki_engine::shard::event::{
-    Event, LeaseRequest, LocalRequest, MembershipRequest, PeerMessage, Refusal, Request, Response,
-    Ticket,
+    Event, LeaseRequest, LocalRequest, MembershipRefusal, MembershipRequest, PeerMessage, Refusal,
+    Request, Response, Ticket,
 };
 use kontiki_engine::shard::{Prefixes, Settings};
 
@@ -328,6 +328,34 @@ fn voter_stays_until_its_successor_votes() {
     voters.remove(&leaving);
     voters.insert(MemberId(4));
     assert_eq!(groups.prefix_voters(), &voters);
+}
+
+/// Goal: of three concurrent removals among five voters with a dead one, the third is refused and does not happen later.
+/// It makes no difference whether the leader has noticed the failure.
+#[test]
+fn removals_count_leaving_members() {
+    for silence in [Duration::ZERO, Duration::from_secs(5)] {
+        let mut groups = Groups::settled(5, |_| {});
+        let (leader, followers) = (groups.root.leader(), groups.root.followers());
+        groups.root.cut_off.insert(followers[3]);
+        groups.prefix.cut_off.insert(followers[3]);
+        groups.run(silence);
+        let remove = |id: &MemberId| MembershipRequest::Remove(*id).into();
+        let removals = followers[..3].iter().map(remove).collect();
+        let numbers = groups.root.member(leader).ask(removals);
+        groups.run(Duration::from_secs(6));
+        let errors = numbers.into_iter().map(|number| {
+            let (_, result) = groups.root.member(leader).take(number).expect("a response");
+            result.err()
+        });
+        let unhealthy = Some(MembershipRefusal::Unhealthy.into());
+        assert_eq!(Vec::from_iter(errors), [None, None, unhealthy]);
+        groups.root.cut_off.clear();
+        groups.prefix.cut_off.clear();
+        groups.run(Duration::from_secs(10));
+        let voters = [leader, followers[2], followers[3]];
+        assert_eq!(groups.prefix_voters(), &voters.into());
+    }
 }
 
 /// Goal: the balancing of leaders does not return a shard to a member whose memory the other shards have filled.
