@@ -10,8 +10,9 @@ use super::cluster::ClusterChange;
 use super::entry::{ArchivedEntryBody, EntryBody, ForwardId};
 use super::heap::{HeapEffects, HeapUsage};
 use super::migration::Migration;
+use crate::base::limits::SLICE_STEPS_MAX;
 use crate::base::planted::Planted;
-use crate::base::{FeatureLevel, HardState, Index, Instant, MemberId};
+use crate::base::{FeatureLevel, HardState, Index, Instant, MemberId, Term};
 use crate::checkpoint::{Restored, Source};
 use crate::frame::{self, AccessError, Record, RecordHeader};
 use crate::keyspace::Keyspace;
@@ -217,6 +218,8 @@ impl Piece {
 #[derive(Default)]
 pub struct Replayer {
     replayed: Replayed,
+    /// Term of the checkpoint, until the log commits an entry after it.
+    unproven_after: Option<Term>,
 }
 
 impl Replayer {
@@ -229,6 +232,7 @@ impl Replayer {
     #[must_use]
     pub fn after(checkpoint: Replayed) -> Replayer {
         Replayer {
+            unproven_after: Some(checkpoint.terms.last_term()),
             replayed: checkpoint,
         }
     }
@@ -248,6 +252,7 @@ impl Replayer {
         for piece in pieces {
             match piece {
                 Piece::Committed(index) => {
+                    self.unproven_after = None;
                     state.commit(index);
                     // The floor may have moved.
                     state.reclaiming = true;
@@ -267,15 +272,25 @@ impl Replayer {
         }
     }
 
-    /// Applies for what is left of the slice; whether everything taken so far is applied, and what it gave up
-    /// freed.
+    /// Applies for what is left of the slice. Returns whether the replay can take more pieces: all entries are applied or
+    /// must wait, and their garbage is freed.
     pub fn run(&mut self, steps: &mut Steps) -> bool {
+        let must_wait = self.may_be_void();
         let state = &mut self.replayed.state;
-        let applied = state.apply(steps);
+        let applied = must_wait || state.apply(steps);
         if state.reclaiming {
             state.reclaim(steps);
         }
         applied && !state.reclaiming
+    }
+
+    /// Returns whether the entries after the checkpoint may belong to another state, and be cut off later in the log.
+    ///
+    /// Recovery notices such entries by the entry at the checkpoint's index, which may be recycled or damaged, or by a
+    /// lower term. A higher term proves nothing, so those entries wait for a commit, a cut or the end of the log.
+    fn may_be_void(&self) -> bool {
+        let last_term = self.replayed.terms.last_term();
+        self.unproven_after.is_some_and(|term| last_term > term)
     }
 
     /// Returns [`Keyspace::freed_bytes`](crate::keyspace::Keyspace::freed_bytes).
@@ -303,10 +318,13 @@ impl Replayer {
     /// The end of the log: what it had committed is shown again.
     ///
     /// # Panics
-    /// If something taken is not applied yet.
+    /// If [`Replayer::run`] has work left.
     #[must_use]
     pub fn finish(self, hard_state: HardState) -> Replayed {
+        let has_waited = self.may_be_void();
         let mut replayed = self.replayed;
+        // The limit of uncommitted entries bounds this work.
+        while has_waited && !replayed.state.apply(&mut Steps::new(SLICE_STEPS_MAX)) {}
         assert!(
             !replayed.state.applier.has_work(),
             "replay everything first"
@@ -326,5 +344,67 @@ impl Replayer {
         replayed.state.commit(hard_state.commit);
         replayed.hard_state = hard_state;
         replayed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::frame::RecordKind;
+    use crate::frame::header::RECORD_VERSION;
+    use crate::keyspace::effects::Effect;
+
+    /// Returns an entry that grants a lease with the id of its term.
+    fn entry(term: u64, index: u64) -> Piece {
+        let grant = Effect::GrantLease {
+            id: term.cast_signed(),
+            ttl_seconds: 5,
+        };
+        let body = rkyv::to_bytes::<rkyv::rancor::Error>(&EntryBody::Effects(vec![grant]));
+        let body = Bytes::from(body.expect("memory suffices").to_vec());
+        let header = RecordHeader {
+            kind: RecordKind::Entry,
+            version: RECORD_VERSION,
+            length: body.len() as u32,
+            term: Term(term),
+            index: Index(index),
+        };
+        Piece::Entry(Entry::new(header, body).expect("an archive"))
+    }
+
+    /// Returns the applied index after these pieces.
+    fn replay(replayer: &mut Replayer, pieces: impl IntoIterator<Item = Piece>) -> u64 {
+        replayer.take(pieces);
+        while !replayer.run(&mut Steps::new(SLICE_STEPS_MAX)) {}
+        replayer.replayed.state.keyspace.applied_index().0
+    }
+
+    fn after_checkpoint() -> Replayer {
+        let mut replayer = Replayer::default();
+        replay(&mut replayer, [entry(1, 1), Piece::Committed(Index(1))]);
+        Replayer::after(replayer.finish(HardState::default()))
+    }
+
+    /// Goal: an entry of a higher term behind a checkpoint is never applied if the log cuts it off later.
+    #[test]
+    fn void_entries_of_a_higher_term() {
+        let mut replayer = after_checkpoint();
+        assert_eq!(replay(&mut replayer, [entry(2, 2)]), 1);
+        assert_eq!(
+            replay(&mut replayer, [Piece::Cut(Index(1)), entry(3, 2)]),
+            1
+        );
+        let rest = [Piece::Committed(Index(2)), entry(4, 3)];
+        assert_eq!(replay(&mut replayer, rest), 3);
+        assert_eq!(replayer.replayed.state.keyspace.tally().leases_granted, 3);
+    }
+
+    /// Goal: entries that still wait at the end of the log are applied.
+    #[test]
+    fn uncommitted_entries_of_a_higher_term() {
+        let mut replayer = after_checkpoint();
+        replay(&mut replayer, [entry(2, 2), entry(3, 3)]);
+        let replayed = replayer.finish(HardState::default());
+        assert_eq!(replayed.state.keyspace.applied_index(), Index(3));
     }
 }
