@@ -42,7 +42,8 @@ impl Cluster {
             self.break_connection(number);
             return;
         }
-        self.isolate(number);
+        let span = self.link_dice.around(self.conditions.election_timeout);
+        self.isolate(number, span);
         if self.conditions.has_mixed_flags && self.link_dice.below(2) == 0 {
             self.restart_peers(number);
         }
@@ -58,9 +59,8 @@ impl Cluster {
         }
     }
 
-    /// Drops all messages from and to a member for about an election timeout. No connection is closed.
-    fn isolate(&mut self, number: usize) {
-        let span = self.link_dice.around(self.conditions.election_timeout);
+    /// Drops all messages from and to a member for a time. No connection is closed.
+    pub(super) fn isolate(&mut self, number: usize, span: Duration) {
         let silence = Silence {
             until: self.now.after(span),
             late_per_million: 0,

@@ -43,7 +43,7 @@ use super::report::Statistics;
 use super::runbooks::{Progress, Runbook};
 use super::schedule::Schedule;
 use super::sessions::Sessions;
-use super::siblings::Siblings;
+use super::siblings::{News, Siblings};
 use super::trace::{Line, Trace, What};
 use super::v2::V2Clients;
 use super::watchers::Watchers;
@@ -204,7 +204,7 @@ impl Cluster {
     pub(super) fn new(options: Options, shard: ShardId) -> Cluster {
         let mut conditions = options.conditions();
         if options.shards > 1 {
-            conditions.divide(shard, options.shards);
+            conditions.divide(shard, &options);
         }
         let seed = options.seed ^ u64::from(shard.0) << 56;
         let mut dice = Dice::new(seed, 2);
@@ -521,7 +521,11 @@ impl Cluster {
                 Ok(())
             }
             Next::Calm => self.calm(),
-            Next::CalmOver => self.begin_lasting(),
+            Next::CalmOver => {
+                let is_root = self.conditions.shard == ShardId::ROOT;
+                self.siblings.news.extend(is_root.then_some(News::CalmOver));
+                Ok(())
+            }
             Next::Lasting(step) => self.step_lasting(step),
             Next::Renew(member) => self.renew_session(member),
             Next::Quiet => {

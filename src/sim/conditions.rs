@@ -13,6 +13,7 @@ use kontiki_engine::shard::members::MembershipRules;
 use kontiki_engine::shard::{BulkLimits, Prefixes};
 use kontiki_engine::wal::Geometry;
 
+use super::Options;
 use super::dice::Dice;
 use super::network::Weather;
 use super::runbooks::Runbook;
@@ -228,17 +229,20 @@ pub struct Conditions {
 
 impl Conditions {
     /// Makes these the conditions of one of several shards.
-    pub(super) fn divide(&mut self, shard: ShardId, count: usize) {
+    pub(super) fn divide(&mut self, shard: ShardId, options: &Options) {
+        let count = options.shards;
         self.shard = shard;
         self.prefixes = Prefixes::new((1..count).map(|number| format!("{number:02}/")).collect())
             .expect("a valid number of shards");
-        // These would make requests to other shards fail in the calm.
-        (self.hangs_in_calm, self.slow_in_calm) = (false, false);
+        // One shard begins these faults for all.
+        if u64::from(shard.0) != options.seed % count as u64 {
+            (self.hangs_in_calm, self.slow_in_calm) = (false, false);
+        }
         self.membership.strict = true;
         self.runbook = None;
         self.setup.level = self.setup.level.max(Feature::Shards.level());
         // Only the root shard takes compactions, so the operator of a prefix shard could not free space.
-        self.setup.limit = None;
+        self.setup.limit.take_if(|_| shard != ShardId::ROOT);
         self.faults
             .retain(|(_, kind)| shard == ShardId::ROOT || *kind != FaultKind::Membership);
     }

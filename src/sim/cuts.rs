@@ -1,4 +1,5 @@
-//! Cuts that stay: links that work in one direction, on one path or not at all, and a leader that stays down.
+//! Faults that stay: links that work in one direction, on one path or not at all, a leader that stays down, and connections
+//! that break or stall again and again. All shards of a run have the same ones.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,6 +9,7 @@ use kontiki_engine::raft::majority_size;
 use super::clock::Moment;
 use super::cluster::{Cluster, Next};
 use super::dice::Dice;
+use super::lasting::{LOOK_INTERVAL, Step};
 use super::network::{Link, Path, Silence};
 use super::trace::What;
 
@@ -31,8 +33,16 @@ enum Reaction {
     Close,
 }
 
+/// Links towards one member that hold their messages again and again.
+#[derive(Clone, Copy, Debug)]
+struct Stalls {
+    to: usize,
+    held: Duration,
+    open: Duration,
+}
+
 /// Faults of links. A pair is a sender and a receiver.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Cuts {
     cut: BTreeSet<(usize, usize)>,
     /// Links whose ordered path is stuck, as when large packets are dropped.
@@ -40,6 +50,9 @@ pub(super) struct Cuts {
     /// Whether entries wait for narrow links or hung syncs, so that no member is sure to get them.
     pub(super) has_backlog: bool,
     stopped: Option<usize>,
+    stalls: Option<Stalls>,
+    /// Whether the leader's connections break again and again.
+    has_breaks: bool,
     reaction: Reaction,
 }
 
@@ -90,11 +103,23 @@ impl Cuts {
                 .is_some_and(|stopped| [one, other].contains(&stopped))
         {
             Reach::Nothing
-        } else if has(&self.stuck) || self.has_backlog {
+        } else if has(&self.stuck)
+            || self.has_backlog
+            || self
+                .stalls
+                .is_some_and(|stalls| (one == stalls.to) != (other == stalls.to))
+        {
             Reach::Prompt
         } else {
             Reach::All
         }
+    }
+
+    /// Returns whether a member exchanges all messages with every member that runs and does not stall.
+    pub(super) fn reaches_all(&self, one: usize, members: &[usize]) -> bool {
+        let absent = self.stopped.or(self.stalls.map(|stalls| stalls.to));
+        let mut others = members.iter().filter(|&&other| Some(other) != absent);
+        others.all(|&other| self.reach(one, other) == Reach::All)
     }
 
     /// Draws the events by which transports react at this look.
@@ -121,14 +146,50 @@ impl Cuts {
 }
 
 impl Cluster {
-    /// Cuts links so that at least one voter keeps its links to a majority.
-    pub(super) fn cut_links(&mut self, voters: &[usize]) -> Cuts {
+    /// Draws faults under which at least one voter keeps its links to a majority.
+    pub(super) fn draw_cuts(&mut self, voters: &[usize]) -> Cuts {
         let members = self.serving();
         let leader = voters.iter().find(|&&voter| self.leads(voter));
         let leader = *leader.unwrap_or(&voters[0]);
-        let cuts = std::iter::repeat_with(|| Cuts::draw(&members, leader, &mut self.link_dice))
-            .find(|cuts| cuts.leaves_majority(voters))
-            .expect("the draws never end");
+        let timeout = self
+            .shard(leader)
+            .map(|shard| shard.raft().timeout_ceiling());
+        let timeout = timeout.unwrap_or(self.conditions.election_timeout);
+        let (dice, mut cuts) = (&mut self.link_dice, Cuts::default());
+        match dice.below(8) {
+            0 | 1 => {
+                self.statistics.lasting_breaks += 1;
+                cuts.has_breaks = true;
+            }
+            2 => {
+                self.statistics.lasting_stalls += 1;
+                cuts.stalls = Some(Stalls {
+                    to: leader,
+                    held: dice.time(timeout * 6 / 5, 2 * timeout),
+                    open: dice.time(timeout / 5, timeout / 2),
+                });
+            }
+            // One link of the root shard's leader. Its other end often leads a prefix shard.
+            3..6 if self.options.shards > 1 => {
+                self.statistics.lasting_cuts += 1;
+                let others = Vec::from_iter(voters.iter().filter(|&&voter| voter != leader));
+                cuts.add(leader, *others[dice.place(others.len())], dice.below(6));
+            }
+            _ => {
+                self.statistics.lasting_cuts += 1;
+                cuts = std::iter::repeat_with(|| Cuts::draw(&members, leader, dice))
+                    .find(|cuts| cuts.leaves_majority(voters))
+                    .expect("the draws never end");
+            }
+        }
+        cuts
+    }
+
+    pub(super) fn begin_cuts(&mut self, cuts: &Cuts) {
+        if cuts.has_breaks {
+            self.plan_in(LOOK_INTERVAL, Next::Lasting(Step::Break));
+        }
+        self.stall_links(cuts);
         for &(from, to) in &cuts.cut {
             self.network.cut(from, to);
             self.line(from, What::CutOff { to });
@@ -146,7 +207,18 @@ impl Cluster {
             self.crash(number, None);
             self.members[number].is_off = true;
         }
-        cuts
+    }
+
+    /// Holds the messages towards the member that stalls, if there is one, and plans the next stall.
+    pub(super) fn stall_links(&mut self, cuts: &Cuts) {
+        let Some(Stalls { to, held, open }) = cuts.stalls else {
+            return;
+        };
+        self.line(to, What::Says("its incoming links stall"));
+        for from in self.peers(to) {
+            self.network.hold(from, to, self.now.after(held));
+        }
+        self.plan_in(held + open, Next::Lasting(Step::Stall));
     }
 
     pub(super) fn end_cuts(&mut self, cuts: &Cuts) {

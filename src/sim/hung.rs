@@ -207,9 +207,17 @@ impl Cluster {
         let Phase::Calm { since } = self.phase else {
             return;
         };
-        let until = since.after(CALM_HANG_ENDS);
         self.statistics.calm_hangs += 1;
-        self.hung_in_calm = Some((number, until.after(CALM_HANG_GRACE)));
+        self.hang_in_calm_at(number, since.after(CALM_HANG_ENDS + CALM_HANG_GRACE));
+    }
+
+    pub(super) fn hang_in_calm_at(&mut self, number: usize, excused_until: Moment) {
+        let until = self.now.after(
+            excused_until
+                .since(self.now)
+                .saturating_sub(CALM_HANG_GRACE),
+        );
+        self.hung_in_calm = Some((number, excused_until));
         self.hang_until(number, until);
         // Right before the disk completes syncs again.
         self.schedule

@@ -1,8 +1,11 @@
 //! Lasting faults: the network stays bad, and the members that it still connects must serve.
 //!
 //! This phase follows the calm, so it begins with whole members and a leader. Either links stay cut, or the leader's
-//! connections break again and again. A member is *connected* if it has a two-way link to a leader that has such links
+//! connections break or stall again and again. A member is *connected* if it has a two-way link to a leader that has such links
 //! to a majority. Nothing is relayed through third members.
+//!
+//! With several shards a request may need all leaders, and each needs the root shard's. So there only a voter that reaches
+//! all members is connected, after a time in which leaders can move.
 //!
 //! A *backlog* comes first: clients flood the members while links are narrow, or while the syncs of all followers hang.
 //! Behind narrow links, one follower's syncs may hang during a hand-over. Requests may fail then, but no session may
@@ -11,6 +14,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kontiki_engine::base::ShardId;
 use kontiki_engine::raft::{Raft, majority_size};
 use kontiki_engine::shard::BulkLimits;
 
@@ -19,6 +23,7 @@ use super::clients::{Asked, CALM_GRACE};
 use super::clock::Moment;
 use super::cluster::{Cluster, Next, Phase};
 use super::cuts::{Cuts, Reach};
+use super::siblings::News;
 use super::trace::What;
 
 /// Time limit of a request in this phase: that of a server with default flags.
@@ -27,6 +32,8 @@ pub(super) const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// Time before the faults, in which sessions get their leases.
 const PRELUDE: Duration = Duration::from_secs(1);
 const FAULTS_FOR: Duration = Duration::from_secs(20);
+/// Election timeouts within which the leaders of several shards must have moved. The faults last that much longer.
+const SHARDS_GRACE_TIMEOUTS: u32 = 10;
 const SESSION_TTL: Duration = Duration::from_secs(10);
 const BACKLOG_FOR: Duration = Duration::from_secs(10);
 /// Shorter than [`PATIENCE`], so that a renewal cannot wait for the deadlines of writes.
@@ -49,6 +56,7 @@ pub(super) enum Step {
     HandOver([usize; 2]),
     Strike,
     Break,
+    Stall,
     Look,
     Over,
 }
@@ -66,26 +74,44 @@ pub(super) struct Lasting {
     leaderless: Duration,
     /// Time since which each member is connected, to one leader after the other.
     connected: BTreeMap<usize, Moment>,
+    /// Time before which no member is connected.
+    grace_until: Moment,
+    /// Whether the last leader could commit, unless no member can succeed it.
+    pub(super) commits: bool,
 }
 
 impl Cluster {
-    /// Begins the phase, or else the end of the run. Without pre-votes, a member that hears no leader deposes every one.
-    pub(super) fn begin_lasting(&mut self) -> Verdict {
+    /// Returns the voters, if this shard is ready for the phase. Without pre-votes, a member that hears no leader deposes
+    /// every one.
+    pub(super) fn lasting_voters(&self) -> Option<Vec<usize>> {
         let mut processes = self.members.iter().flat_map(|member| &member.process);
-        let is_possible =
-            self.options.shards == 1 && processes.all(|process| process.flags.pre_vote);
-        let Some(voters) = self.settled_voters().filter(|_| is_possible) else {
+        let has_pre_votes = processes.all(|process| process.flags.pre_vote);
+        self.settled_voters().filter(|_| has_pre_votes)
+    }
+
+    /// Begins the phase, or without voters the end of the run. `timeout` is the longest election timeout of all shards.
+    pub(super) fn begin_lasting(
+        &mut self,
+        voters: Option<Vec<usize>>,
+        timeout: Duration,
+    ) -> Verdict {
+        let Some(voters) = voters else {
             self.plan_end(Duration::ZERO);
             return Ok(());
         };
         self.phase = Phase::Lasting;
         self.lasting.voters = voters;
+        let grace = SHARDS_GRACE_TIMEOUTS * timeout * u32::from(self.options.shards > 1);
+        self.lasting.grace_until = self.now.after(PRELUDE + grace);
         let (first, span, ttl) = match self.lasting.had_backlog {
             false => (Step::Backlog, BACKLOG_FOR, BACKLOG_SESSION_TTL),
-            true => (Step::Strike, FAULTS_FOR, SESSION_TTL),
+            true => (Step::Strike, grace + FAULTS_FOR, SESSION_TTL),
         };
         self.plan_in(PRELUDE, Next::Lasting(first));
         self.plan_in(PRELUDE + span, Next::Lasting(Step::Over));
+        if self.conditions.shard != ShardId::ROOT {
+            return Ok(());
+        }
         self.open_sessions(ttl)
     }
 
@@ -151,15 +177,16 @@ impl Cluster {
             }
             Step::Strike => {
                 self.line(0, What::Says("lasting faults begin"));
-                if self.link_dice.below(4) == 0 {
-                    self.statistics.lasting_breaks += 1;
-                    self.plan_in(LOOK_INTERVAL, Next::Lasting(Step::Break));
-                } else {
-                    self.statistics.lasting_cuts += 1;
-                    self.lasting.cuts = self.cut_links(&self.lasting.voters.clone());
-                }
+                let cuts = self.siblings.root_cuts.take().unwrap_or_else(|| {
+                    let cuts = self.draw_cuts(&self.lasting.voters.clone());
+                    self.siblings.news.push(News::Cuts(cuts.clone()));
+                    cuts
+                });
+                self.begin_cuts(&cuts);
+                self.lasting.cuts = cuts;
                 return self.look_at_links();
             }
+            Step::Stall => self.stall_links(&self.lasting.cuts.clone()),
             Step::Break => {
                 let leader = self.majority_leader();
                 let span = leader.map_or(Duration::ZERO, |leader| self.break_connection(leader));
@@ -217,9 +244,10 @@ impl Cluster {
             ));
         }
         let commits = self.has_majority(|voter| self.reach(leader, voter) == Reach::All);
+        self.lasting.commits = commits;
         for number in self.serving() {
             let reach = self.reach(leader, number);
-            if commits && reach == Reach::All {
+            if commits && reach == Reach::All && self.reaches_other_shards(number) {
                 self.lasting.connected.entry(number).or_insert(self.now);
             } else {
                 self.lasting.connected.remove(&number);
@@ -229,18 +257,24 @@ impl Cluster {
         Ok(())
     }
 
+    fn reaches_other_shards(&self, number: usize) -> bool {
+        let Lasting { voters, cuts, .. } = &self.lasting;
+        self.options.shards == 1
+            || self.now >= self.lasting.grace_until
+                && self.siblings.all_commit
+                && voters.contains(&number)
+                && cuts.reaches_all(number, voters)
+    }
+
     fn look_without_leader(&mut self) -> Verdict {
         let mut voters = self.lasting.voters.iter().copied();
         let Some(candidate) = voters.find(|&voter| self.may_win(voter)) else {
+            self.lasting.commits = false;
             self.lasting.connected.clear();
             return Ok(());
         };
         self.lasting.leaderless += LOOK_INTERVAL;
-        let rafts = self
-            .serving()
-            .into_iter()
-            .filter_map(|number| self.raft(number));
-        let timeout = rafts.map(Raft::timeout_ceiling).max().unwrap_or_default();
+        let timeout = self.longest_timeout();
         let Lasting {
             leaderless, cuts, ..
         } = &self.lasting;
@@ -253,6 +287,14 @@ impl Cluster {
             ));
         }
         Ok(())
+    }
+
+    pub(super) fn longest_timeout(&self) -> Duration {
+        let rafts = self
+            .serving()
+            .into_iter()
+            .filter_map(|number| self.raft(number));
+        rafts.map(Raft::timeout_ceiling).max().unwrap_or_default()
     }
 
     /// Returns the newest leader that exchanges heartbeats with a majority.

@@ -163,6 +163,13 @@ impl Network {
         self.silences.insert(link, silence);
     }
 
+    /// Delays all further messages of one direction until a time. They keep their order, as with TCP.
+    pub fn hold(&mut self, from: usize, to: usize, until: Moment) {
+        for last in &mut self.last[from * self.members + to] {
+            *last = until.max(*last);
+        }
+    }
+
     /// Returns whether a link drops everything on all paths.
     #[must_use]
     pub fn is_cut(&self, from: usize, to: usize) -> bool {

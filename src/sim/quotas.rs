@@ -1,7 +1,5 @@
 //! Small quotas and memory budgets, and the operator's response to alarms: delete, compact, disarm.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use kontiki_engine::base::limits::RECLAIM_HEADROOM_DIVISOR;
 use kontiki_engine::keyspace::request::{DeleteRangeRequest, PutRequest};
@@ -12,7 +10,7 @@ use kontiki_engine::shard::event::{AlarmKind, AlarmRequest, Request, WriteReques
 use super::checker::history::value_of;
 use super::checker::{Promise, Verdict, Violation, broken};
 use super::clock::Moment;
-use super::cluster::Cluster;
+use super::cluster::{Cluster, Next};
 use super::conditions::Conditions;
 use super::dice::Dice;
 use super::member::Process;
@@ -21,8 +19,13 @@ use super::member::Process;
 const SHORT_VALUES_BYTES: u64 = 10_000;
 /// Ratio of the large budgets to the small ones.
 const LARGE_BUDGET_FACTOR: u64 = 3;
-/// Time after which a leader in a calm cluster has the reports of its followers.
-const REPORTS_TIME: Duration = Duration::from_secs(3);
+/// Changes of the leader while large members are down, and the election timeouts between two of them.
+const LEADER_CHANGES: u32 = 5;
+const LEADER_CHANGE_TIMEOUTS: u32 = 5;
+/// Prefix of the runbook's keys. It is below all ranges that the clients delete.
+const FILLER_PREFIX: &str = "f";
+/// Mean number of the runbook's looks between two puts that are expected to fail.
+const LOOKS_PER_PUT: u64 = 25;
 /// Holes that leave writes no room under any budget.
 const HOLE_BYTES: u64 = 1 << 62;
 
@@ -182,8 +185,7 @@ impl Cluster {
     /// smaller member must not stop that majority.
     pub(super) fn fill(&mut self) -> Result<bool, Violation> {
         self.check_limit()?;
-        let (Some(limit), Some(leader)) = (self.conditions.setup.limit, self.informed_leader())
-        else {
+        let (Some(limit), Some(leader)) = (self.conditions.setup.limit, self.first_leader()) else {
             self.progress.filler = None;
             return Ok(false);
         };
@@ -204,14 +206,91 @@ impl Cluster {
         Ok(false)
     }
 
-    /// Returns the leader, once it has led for [`REPORTS_TIME`].
-    fn informed_leader(&mut self) -> Option<usize> {
-        let leader = self.first_leader()?;
-        let since = self.leads_since(leader)?;
-        if self.progress.filled_tenure.0 != since {
-            self.progress.filled_tenure = (since, self.now);
+    /// Step of a runbook: puts long values until they exceed the small limit, or the cluster rejects one.
+    pub(super) fn fill_small_members(&mut self) -> Result<bool, Violation> {
+        let limit = self
+            .conditions
+            .setup
+            .limit
+            .expect("the runbook has a limit");
+        let Some(is_stored) = self.is_filler_stored() else {
+            return Ok(false);
+        };
+        if self.fillers_bytes() > limit.bytes * 3 / 2 || !is_stored && self.statistics.no_space > 0
+        {
+            self.progress.filler = None;
+            return Ok(true);
         }
-        (self.now.since(self.progress.filled_tenure.1) >= REPORTS_TIME).then_some(leader)
+        self.put_filler().map(|()| false)
+    }
+
+    /// Returns the members with the largest limits, as many as may fail.
+    pub(super) fn large_minority(&self) -> Vec<usize> {
+        let limit = self
+            .conditions
+            .setup
+            .limit
+            .expect("the runbook has a limit");
+        let mut members = self.present();
+        members.sort_by_key(|&number| limit.bytes_of(number));
+        members.split_off(self.minority().start)
+    }
+
+    /// Step of a runbook: puts long values while the leader stalls, hands over and restarts. A minority is down, so an
+    /// accepted value must fit at all other members.
+    pub(super) fn fill_across_leaders(&mut self) -> Result<bool, Violation> {
+        let limit = self
+            .conditions
+            .setup
+            .limit
+            .expect("the runbook has a limit");
+        let running = self.present().into_iter();
+        let running = running.filter(|&number| !self.members[number].is_off);
+        let least_bytes = running.map(|number| limit.bytes_of(number)).min();
+        let least_bytes = least_bytes.expect("a majority runs");
+        let bytes = self.fillers_bytes();
+        if self.filler_revision().is_some() && bytes > least_bytes * 3 / 2 {
+            return Err(broken(
+                Promise::WithinLimit,
+                format_args!(
+                    "a put makes {bytes} bytes, but the majority needs a member with {least_bytes}"
+                ),
+            ));
+        }
+        let ((count, at), timeout) = (self.progress.changes, self.longest_timeout());
+        let is_due = self.now.since(at) >= LEADER_CHANGE_TIMEOUTS * timeout;
+        if is_due && count == LEADER_CHANGES {
+            return Ok(self.is_filler_stored().is_some());
+        }
+        if is_due && let Some(leader) = self.first_leader() {
+            self.progress.changes = (count + 1, self.now);
+            self.statistics.overfull_changes += u64::from(bytes > least_bytes);
+            self.change_leader(leader);
+        }
+        if self.is_filler_stored().is_some() && self.dice.below(LOOKS_PER_PUT) == 0 {
+            self.put_filler()?;
+        }
+        Ok(false)
+    }
+
+    fn change_leader(&mut self, leader: usize) {
+        match self.dice.below(3) {
+            0 => self.isolate(leader, self.longest_timeout() * 3 / 2),
+            1 => {
+                let mut not_to = self.large_minority();
+                not_to.push(leader);
+                self.order_transfer(&not_to);
+            }
+            _ => {
+                self.crash(leader, None);
+                self.schedule.plan(self.now, Next::Start(leader));
+            }
+        }
+    }
+
+    /// Returns the bytes of the values that the runbook has stored.
+    fn fillers_bytes(&self) -> u64 {
+        self.history.model().prefix_bytes(FILLER_PREFIX.as_bytes())
     }
 
     /// Step of a runbook: frees space until the cluster accepts a long value again.
@@ -227,13 +306,17 @@ impl Cluster {
 
     fn put_filler(&mut self) -> Verdict {
         let operation = self.history.next_operation();
+        let mut members = self.present().into_iter();
+        let Some(at) = members.find(|&number| self.accepts_calls(number)) else {
+            return Ok(());
+        };
         self.progress.filler = Some(operation);
         let put = PutRequest {
             key: filler_key(operation),
             value: value_of(operation, 0, self.conditions.value_long_max / 3),
             ..PutRequest::default()
         };
-        self.ask(0, Request::from(put), "fill", false)
+        self.ask(at, Request::from(put), "fill", false)
     }
 
     /// Returns whether the key of the last such put exists; `None` while that put is pending.
@@ -251,13 +334,14 @@ impl Cluster {
     }
 }
 
-/// Returns a key below all ranges that the clients delete.
 fn filler_key(operation: u32) -> Bytes {
-    Bytes::from(format!("f{operation}"))
+    Bytes::from(format!("{FILLER_PREFIX}{operation}"))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     /// Fills three members. Those in `actual` have large budgets, while the checks assume those in `expected`.
@@ -275,6 +359,7 @@ mod tests {
         for member in &mut cluster.members {
             member.setup.limit = limit(actual);
         }
+        cluster.run_for(Duration::from_secs(5));
         for _ in 0..300 {
             cluster.run_for(Duration::from_millis(100));
             if cluster.fill().map_err(|violation| violation.promise)? {

@@ -151,6 +151,10 @@ statistics! {
     /// Phases of narrow links or hung syncs.
     lasting_backlogs,
     lasting_breaks,
+    /// Phases in which the links towards the leader stall again and again.
+    lasting_stalls,
+    /// Changes of the leader while a minority is down and the store is too large for the other members.
+    overfull_changes,
     /// Requests that had to succeed in those phases.
     connected_requests,
     /// Grants and renewals of sessions that succeeded in those phases.

@@ -52,7 +52,8 @@ pub enum Runbook {
     GracefulRestart,
     /// The same, from an older feature level.
     RollingUpgrade,
-    /// The quota or the memory budget is exhausted, and the operator makes room without a restart.
+    /// The quota or the memory budget is exhausted, also while members are down and leaders change. The operator makes
+    /// room without a restart.
     OutOfSpace,
 }
 
@@ -182,6 +183,16 @@ impl Runbook {
             Runbook::OutOfSpace => &[
                 START_ALL,
                 SERVES,
+                HAS_ALL_FEATURES,
+                PAUSE,
+                ("fill the small members", Cluster::fill_small_members),
+                ("stop a minority of large members", |cluster| {
+                    Ok(cluster.switch_off(cluster.large_minority()))
+                }),
+                PAUSE,
+                ("change the leader", Cluster::fill_across_leaders),
+                START_ALL,
+                PAUSE,
                 ("fill the store", Cluster::fill),
                 PAUSE,
                 ("delete, compact and disarm", Cluster::make_room),
@@ -223,8 +234,8 @@ pub(super) struct Progress {
     pub(super) rolling: Option<Rolling>,
     /// Last put that was to fill the store.
     pub(super) filler: Option<u32>,
-    /// Election or resumption of the leader that is being filled, and the time at which it was first seen.
-    pub(super) filled_tenure: (Moment, Moment),
+    /// Changes of the leader while the store is filled, and the time of the last.
+    pub(super) changes: (u32, Moment),
 }
 
 impl Cluster {
@@ -293,7 +304,7 @@ impl Cluster {
         0..majority_size(self.options.members)
     }
 
-    fn minority(&self) -> Range<usize> {
+    pub(super) fn minority(&self) -> Range<usize> {
         self.majority().end..self.options.members
     }
 

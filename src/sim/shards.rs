@@ -1,7 +1,7 @@
 //! All shards of a run, on one line of time, and the promises between them.
 //!
 //! Each shard has its own clients, checkers and faults. So the replicas of a member fail apart from each other, which is harder
-//! than in a real process.
+//! than in a real process. From the calm on, all shards have the same faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -77,14 +77,15 @@ impl Shards {
                 return self.finish();
             }
             if self.groups.len() == 1 {
-                self.groups[0].siblings.news.clear();
-                continue;
-            }
-            if self.present == 0 {
+                let news = &mut self.groups[0].siblings.news;
+                news.retain(|news| matches!(news, News::CalmOver));
+            } else if self.present == 0 {
                 self.observe_root();
                 self.mirror_members();
+                self.share_faults();
             } else {
                 self.observe_prefix_shard(before)?;
+                self.share_faults();
             }
             self.pass_news(self.present)?;
         }
@@ -153,9 +154,43 @@ impl Shards {
                     ));
                 }
                 News::NotFound(_) => {}
+                News::CalmOver => self.begin_lasting(now)?,
+                News::Cuts(cuts) => {
+                    for group in &mut self.groups[1..] {
+                        group.siblings.root_cuts = Some(cuts.clone());
+                    }
+                }
             }
         }
         Ok(())
+    }
+
+    /// Begins the lasting faults, if all shards are ready and have the same voters.
+    fn begin_lasting(&mut self, now: Moment) -> Verdict {
+        let mut all = self.groups.iter().map(Cluster::lasting_voters);
+        let voters = all.next().flatten();
+        let voters = voters.filter(|voters| all.all(|other| other.as_ref() == Some(voters)));
+        let timeout = self.groups.iter().map(Cluster::longest_timeout).max();
+        for group in &mut self.groups {
+            group.now = now;
+            group.begin_lasting(voters.clone(), timeout.unwrap_or_default())?;
+        }
+        Ok(())
+    }
+
+    /// Gives all shards the faults of disks in the calm, and tells them whether every shard commits.
+    fn share_faults(&mut self) {
+        let all_commit = self.groups.iter().all(|group| group.lasting.commits);
+        let present = &self.groups[self.present];
+        let (now, hung, slow) = (present.now, present.hung_in_calm, present.slow_in_calm);
+        for group in &mut self.groups {
+            group.siblings.all_commit = all_commit;
+            group.slow_in_calm = group.slow_in_calm.or(slow);
+            if let (None, Some((number, excused_until))) = (group.hung_in_calm, hung) {
+                group.now = now;
+                group.hang_in_calm_at(number, excused_until);
+            }
+        }
     }
 
     fn observe_root(&mut self) {

@@ -12,6 +12,7 @@ use kontiki_engine::shard::event::{
 
 use super::clock::Moment;
 use super::cluster::{Cluster, Next};
+use super::cuts::Cuts;
 
 /// Core in the tickets of shards. Their connection is the shard, and their generation is the life of its replica.
 pub(super) const SIBLING_CORE: u32 = 3;
@@ -23,6 +24,10 @@ pub(super) struct Siblings {
     pub(super) news: Vec<News>,
     /// Newest leases of the root shard, for the clients of a prefix shard.
     pub(super) root_leases: Option<Vec<LeaseId>>,
+    /// Lasting faults that the root shard has drawn, for a prefix shard.
+    pub(super) root_cuts: Option<Cuts>,
+    /// Whether every shard can commit under its lasting faults.
+    pub(super) all_commit: bool,
     /// Questions of other shards without a response, with their member.
     open: BTreeSet<(usize, Ticket)>,
 }
@@ -35,6 +40,9 @@ pub(super) enum News {
     Revoked(LeaseId),
     /// A client was told that this lease does not exist.
     NotFound(LeaseId),
+    /// All shards begin their lasting faults, or else the end of the run.
+    CalmOver,
+    Cuts(Cuts),
 }
 
 impl Siblings {

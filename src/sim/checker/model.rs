@@ -107,6 +107,14 @@ impl Model {
         visible(key, versions, revision)
     }
 
+    /// Returns the bytes of the present values of all keys with a prefix.
+    #[must_use]
+    pub fn prefix_bytes(&self, prefix: &[u8]) -> u64 {
+        let keys = self.keys.iter().filter(|(key, _)| key.starts_with(prefix));
+        let present = keys.filter_map(|(key, versions)| visible(key, versions, self.revision()));
+        present.map(|kv| kv.value.len() as u64).sum()
+    }
+
     /// Returns the lease whose end a revision was, if it deleted exactly the keys of one.
     #[must_use]
     pub fn ended_lease(&self, revision: i64) -> Option<LeaseId> {

@@ -40,9 +40,9 @@ struct Arguments {
     /// Members of each cluster; one, or, with a planted defect, as many as that takes to be seen.
     #[arg(long)]
     members: Option<usize>,
-    /// Shards of each cluster.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=8))]
-    shards: u8,
+    /// Shards of each cluster; one, or, with a planted defect, as many as it needs.
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..=8))]
+    shards: Option<u8>,
     /// Adds clients of the v2 API.
     #[arg(long)]
     v2: bool,
@@ -74,7 +74,7 @@ type Count = fn(&Statistics) -> u64;
 
 /// So much must happen in a hundred seeds of at least three members and ten minutes each: fewer, and the seeds are not worth
 /// what they seem to be.
-const MINIMUMS_PER_100_SEEDS: [(&str, u64, Count); 35] = [
+const MINIMUMS_PER_100_SEEDS: [(&str, u64, Count); 36] = [
     ("runbooks", 12, |all| all.runbooks),
     ("changes of users and roles", 5_000, |all| all.auth_changes),
     ("graceful stops", 500, |all| all.stops),
@@ -117,6 +117,7 @@ const MINIMUMS_PER_100_SEEDS: [(&str, u64, Count); 35] = [
     ("phases of breaking connections", 8, |all| {
         all.lasting_breaks
     }),
+    ("phases of stalling links", 3, |all| all.lasting_stalls),
     ("renewals of sessions", 800, |all| all.session_renewals),
     ("lost logs", 500, |all| all.lost_logs),
     ("damaged checkpoints noticed", 200, |all| {
@@ -174,7 +175,7 @@ impl Arguments {
     fn options(&self, seed: u64, keep: Keep) -> Options {
         Options {
             members: self.members.unwrap_or(1),
-            shards: self.shards.into(),
+            shards: self.shards.map_or(1, usize::from),
             has_v2: self.v2,
             faults_for: Duration::from_mins(self.minutes()),
             keep,
@@ -185,6 +186,7 @@ impl Arguments {
     fn options_with(&self, defect: Defect, planted: Planted, seed: u64, keep: Keep) -> Options {
         Options {
             members: self.members.unwrap_or(shape::members(defect)),
+            shards: self.shards.map_or(shape::shards(defect), usize::from),
             faults_for: Duration::from_mins(self.minutes.unwrap_or(shape::minutes(defect))),
             planted,
             ..self.options(seed, keep)
@@ -376,7 +378,7 @@ impl Findings {
             println!(
                 "again: cargo run --profile sim -p simrun -- --members {} --shards {} --minutes {}{} --trace {}",
                 arguments.members.unwrap_or(1),
-                arguments.shards,
+                arguments.shards.unwrap_or(1),
                 arguments.minutes(),
                 if arguments.v2 { " --v2" } else { "" },
                 report.seed
@@ -428,20 +430,23 @@ impl Findings {
         );
         println!(
             "group: {} membership changes, {} switches to lease reads, {} removed members ended, {} leadership \
-             transfers, {} foreign directories refused",
+             transfers, {} transfers to a fit member, {} foreign directories refused",
             statistics.membership_changes,
             statistics.lease_switches,
             statistics.removals,
             statistics.transfers,
+            statistics.fitness_transfers,
             statistics.foreign_directories,
         );
         println!(
-            "maintenance: {} graceful stops, {} upgraded members, {} times NOSPACE, {} requests to disarm, {} findings of scrubs",
+            "maintenance: {} graceful stops, {} upgraded members, {} times NOSPACE, {} requests to disarm, {} findings of scrubs, \
+             {} changes of the leader beside an overfull member",
             statistics.stops,
             statistics.upgrades,
             statistics.no_space,
             statistics.disarms,
-            statistics.scrub_findings
+            statistics.scrub_findings,
+            statistics.overfull_changes,
         );
         println!(
             "world: {} leaders with hanging disks lead no more, {} disks hung in the calm, {} times all were slow in it, {} damaged checkpoints noticed, {} pairs met \
@@ -457,10 +462,11 @@ impl Findings {
             statistics.shrunk,
         );
         println!(
-            "lasting faults: {} times cuts, {} times breaking connections, {} requests at connected members, {} renewals \
-             of sessions",
+            "lasting faults: {} times cuts, {} times breaking connections, {} times stalling links, {} requests at connected \
+             members, {} renewals of sessions",
             statistics.lasting_cuts,
             statistics.lasting_breaks,
+            statistics.lasting_stalls,
             statistics.connected_requests,
             statistics.session_renewals,
         );

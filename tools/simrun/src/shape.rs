@@ -15,6 +15,14 @@ pub(crate) fn members(defect: Defect) -> usize {
     }
 }
 
+/// Returns the number of shards.
+pub(crate) fn shards(defect: Defect) -> usize {
+    match defect {
+        Defect::UnfitLeaderStays => 3,
+        _ => 1,
+    }
+}
+
 /// Returns the simulated minutes of random faults. Runbooks and lasting faults need none.
 pub(crate) fn minutes(defect: Defect) -> u64 {
     match defect {
@@ -23,7 +31,9 @@ pub(crate) fn minutes(defect: Defect) -> u64 {
         | Defect::LostResponseOwnedTwice
         | Defect::RenewalHeldByStream
         | Defect::RenewalAwaitsOtherEntries
-        | Defect::RenewalBehindForwards => 0,
+        | Defect::RenewalBehindForwards
+        | Defect::UnfitLeaderStays
+        | Defect::ResumesWithoutLimit => 0,
         _ if runbook(defect).is_some() => 0,
         _ => 2,
     }
@@ -55,6 +65,7 @@ fn runbook(defect: Defect) -> Option<Runbook> {
         Defect::JoinsOnlyWhenCommitted | Defect::NewVoterWaitsForAll => Runbook::AddAfterFailure,
         Defect::ReadyWithoutVote => Runbook::RollingRestart,
         Defect::LearnerReadyEarly => Runbook::AddLearner,
+        Defect::ReportsErased => Runbook::OutOfSpace,
         _ => return None,
     })
 }

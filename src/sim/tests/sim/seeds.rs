@@ -203,10 +203,16 @@ fn same_seed_same_trace() {
     assert!(first.trace.ends_with(&tail.trace));
 }
 
-/// Goal: three shards keep their own promises, and share leases, compactions and members.
+/// Goal: three shards keep their own promises, share leases, compactions and members, and serve under lasting cuts.
 #[test]
 fn three_shards() {
-    run_until(sharded, |all| [all.crashes > 20, all.compactions > 20]);
+    run_until(sharded, |all| {
+        [
+            all.crashes > 20 && all.compactions > 20,
+            all.lasting_cuts > 0 && all.connected_requests > 100,
+            all.fitness_transfers > 0,
+        ]
+    });
 }
 
 /// Goal: the same holds for more seeds.
@@ -218,6 +224,8 @@ fn slow_three_shards() {
             all.crashes > 100,
             all.compactions > 100,
             all.membership_changes > 0,
+            all.lasting_cuts > 3 && all.lasting_stalls > 0,
+            all.calm_hangs > 0 && all.disarms > 0,
         ]
     });
 }
