@@ -138,8 +138,12 @@ const _: () = assert!((EDGE_STREAM_WINDOW_BYTES_WIDE as u64) < EDGE_CONNECTION_H
 pub const HANDSHAKES_MAX: usize = 2_048;
 /// Addresses that it takes to fill that number: each may have its share of it.
 pub const HANDSHAKE_SOURCES_MIN: usize = 4;
-/// Time for the beginning of a TLS connection.
-pub const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(5);
+/// Time for the handshake of a client. The Go client waits as long, and a busy client needs it.
+pub const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(20);
+/// Time for a handshake while half of the places for handshakes are taken.
+pub const HANDSHAKE_CROWDED_TIME_MAX: Duration = Duration::from_secs(5);
+/// Pause between two checks of the places by a handshake that has exceeded that time.
+pub const HANDSHAKE_CHECK_PAUSE: Duration = Duration::from_secs(1);
 /// Pieces of a response that are copied before the core serves others.
 pub const GATEWAY_STEPS_PER_TURN: usize = 8;
 /// Size up to which a core converts a message itself. A background thread converts larger ones.

@@ -5,12 +5,15 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 
-use futures_lite::future::yield_now;
+use futures_lite::future::{or, yield_now};
 use futures_rustls::TlsStream;
 
-use crate::io::executor::{note_heavy_work, timeout};
+use crate::io::executor::{note_heavy_work, sleep, timeout};
 use crate::io::net::{Accepted, TcpStream};
-use crate::limits::{HANDSHAKE_SOURCES_MIN, HANDSHAKE_TIME_MAX, HANDSHAKES_MAX};
+use crate::limits::{
+    HANDSHAKE_CHECK_PAUSE, HANDSHAKE_CROWDED_TIME_MAX, HANDSHAKE_SOURCES_MIN, HANDSHAKE_TIME_MAX,
+    HANDSHAKES_MAX,
+};
 use crate::rpc::Edge;
 use crate::tls::Tls;
 
@@ -39,15 +42,15 @@ impl Handshakes {
         edge: &Edge,
     ) -> Option<Box<TlsStream<TcpStream>>> {
         let peer = accepted.peer_addr();
-        // A handshake holds a descriptor, as a connection does.
-        if !self.begin(peer.ip(), self.count_max.min(edge.connections_free())) {
+        if !self.begin(peer.ip(), self.places(edge)) {
             edge.notes
                 .rejected(Some(peer), "too many connections or handshakes at a time");
             return None;
         }
         note_heavy_work();
         yield_now().await;
-        let outcome = timeout(HANDSHAKE_TIME_MAX, tls.accept(accepted.into_stream())).await;
+        let handshake = or(tls.accept(accepted.into_stream()), self.crowded_out(edge));
+        let outcome = timeout(HANDSHAKE_TIME_MAX, handshake).await;
         self.end(peer.ip());
         match outcome {
             Ok(Ok(stream)) => return Some(Box::new(stream)),
@@ -59,6 +62,22 @@ impl Handshakes {
                 .rejected(Some(peer), "the TLS handshake timed out"),
         }
         None
+    }
+
+    /// Returns the limit of handshakes. Each holds a descriptor, as a connection does.
+    fn places(&self, edge: &Edge) -> usize {
+        self.count_max.min(edge.connections_free())
+    }
+
+    /// Fails when a handshake is slow and half of the places are taken. One address cannot take as many.
+    async fn crowded_out<T>(&self, edge: &Edge) -> io::Result<T> {
+        sleep(HANDSHAKE_CROWDED_TIME_MAX).await;
+        while 2 * self.count.get() < self.places(edge) {
+            sleep(HANDSHAKE_CHECK_PAUSE).await;
+        }
+        Err(io::Error::other(
+            "the TLS handshake is slow, and too many other handshakes are in progress",
+        ))
     }
 
     fn begin(&self, source: IpAddr, count_max: usize) -> bool {

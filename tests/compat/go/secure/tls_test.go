@@ -157,6 +157,35 @@ func TestHalfOpenHandshakes(t *testing.T) {
 	}
 }
 
+// Goal: a handshake may be slow, also beside many of its address. Only a member that is short of places ends it early.
+func TestSlowHandshakes(t *testing.T) {
+	t.Parallel()
+	ca := member.NewAuthority(t)
+	roomy := startSecure(t, member.Subject(t), ca, "--cores", "1")
+	crowded := member.Start(t, member.Subject(t), member.Options{Secure: true, Flags: []string{"--auto-tls", "--cores", "1"},
+		Launcher: []string{"sh", "-c", `ulimit -n 256 && exec "$@"`, "sh"}})
+	// open returns the first of its connections.
+	open := func(m *member.Member, count, sources int) net.Conn {
+		connections := make([]net.Conn, count)
+		for i := range connections {
+			dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, byte(2+i%sources))}}
+			connections[i] = member.Must(dialer.Dial("tcp", m.SecureAddress))
+			t.Cleanup(func() { _ = connections[i].Close() })
+		}
+		_ = connections[0].SetDeadline(time.Now().Add(time.Minute))
+		return connections[0]
+	}
+	slow := open(roomy, 500, 1)
+	// The slow connection is older than this one, so it outlasts the short limit.
+	_, _ = open(crowded, 256, 8).Read(make([]byte, 1))
+	config := ca.Client(ca.Issue("ann", ""))
+	config.ServerName = "127.0.0.1"
+	if err := tls.Client(slow, config).Handshake(); err != nil {
+		t.Fatal(err)
+	}
+	crowded.AwaitLog(t, "too many other handshakes", func() {})
+}
+
 // send writes bytes to a port, with TLS if there is a configuration, and returns the response.
 func send(address string, config *tls.Config, text string) string {
 	connection := member.Must(net.Dial("tcp", address))
