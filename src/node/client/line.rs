@@ -12,7 +12,7 @@ use rustls::{ClientConfig, ClientConnection};
 use socket2::{Domain, SockAddr, Socket, Type};
 
 use super::{ClientError, now};
-use crate::tls::explain;
+use crate::tls::{explain, for_host};
 
 /// Bytes of one read.
 const READ_BYTES_MAX: usize = 64 << 10;
@@ -41,8 +41,8 @@ impl Line {
         };
         socket.set_nonblocking(true)?;
         let session = |tls: &Arc<ClientConfig>| {
-            let name = url.host().to_owned().try_into().map_err(io::Error::other)?;
-            ClientConnection::new(Arc::clone(tls), name).map_err(io::Error::other)
+            let (config, name) = for_host(tls, url.host())?;
+            ClientConnection::new(config, name).map_err(io::Error::other)
         };
         let tls = tls.map(session).transpose()?;
         Ok(Line { socket, tls })

@@ -9,14 +9,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use kontiki_engine::base::Instant;
-use rustls::client::{ResolvesClientCert, verify_server_name};
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::server::ParsedCertificate;
+use rustls::client::ResolvesClientCert;
+use rustls::pki_types::CertificateDer;
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ClientConnection, SignatureScheme};
 
 use crate::client::{ClientError, time_left};
-use crate::tls::explain;
+use crate::tls::{explain, for_host, has_host};
 
 /// The server's half of a handshake.
 pub(super) struct Greeting {
@@ -33,8 +32,8 @@ impl Greeting {
     ) -> Result<Greeting, ClientError> {
         let (mut config, request) = (config.clone(), Arc::new(CertificateRequest::default()));
         config.client_auth_cert_resolver = Arc::<CertificateRequest>::clone(&request);
-        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        let mut tls = ClientConnection::new(Arc::new(config), name).map_err(explain)?;
+        let (config, name) = for_host(&Arc::new(config), host)?;
+        let mut tls = ClientConnection::new(config, name).map_err(explain)?;
         let mut stream = TcpStream::connect_timeout(&address, time_left(due)?)?;
         let certificate = loop {
             if let Some([leaf, ..]) = tls.peer_certificates() {
@@ -57,9 +56,7 @@ impl Greeting {
     }
 
     pub(super) fn is_valid_for(&self, host: &str) -> bool {
-        let parsed = ParsedCertificate::try_from(&self.certificate).ok();
-        let both = parsed.zip(ServerName::try_from(host).ok());
-        both.is_some_and(|(parsed, name)| verify_server_name(&parsed, &name).is_ok())
+        has_host(&self.certificate, host)
     }
 }
 

@@ -29,6 +29,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_engine::base::limits::MAILBOX_BATCHES_MAX;
+use kontiki_engine::base::url::socket_file;
 use kontiki_engine::base::{ClusterId, MemberId, ShardId};
 use kontiki_engine::shard::Prefixes;
 use kontiki_etcd::api::jwt::KeyError;
@@ -58,7 +59,7 @@ use crate::io::{background, fatal, heap};
 use crate::logging::audit::{AuditError, AuditThread};
 use crate::offline::{force, import};
 use crate::rpc::{EdgeConfig, Loads, Metrics, Offer, client};
-use crate::tls::{Tls, TlsError};
+use crate::tls::{Tls, TlsError, is_valid_server_name};
 
 /// Version of the API that the members agree on.
 const CLUSTER_VERSION: (u32, u32) = (3, 7);
@@ -187,6 +188,7 @@ pub fn run(config: Config) -> Result<(), ServerError> {
     let migration_source = settings::migration_source(&config)?;
 
     root_password::check(&config)?;
+    warn_of_server_names(&config);
     let audit = AuditThread::start(&config.log)?;
 
     let directory = open_directory(&config)?;
@@ -378,6 +380,19 @@ fn report_cores(metrics: &Metrics) {
             calls_slow = clients.slow,
             "core ended"
         );
+    }
+}
+
+/// Warns of advertised hosts at which rustls rejects etcd's clients. Members and commands send no such server name.
+fn warn_of_server_names(config: &Config) {
+    for url in &config.urls.advertise_client {
+        let host = url.host();
+        if url.is_secure() && socket_file(url.as_str()).is_none() && !is_valid_server_name(host) {
+            tracing::warn!(
+                "clients that send {host} as their server name (SNI), such as etcdctl, are rejected: in \
+                 --advertise-client-urls, use an IP address or a name that does not end in a number"
+            );
+        }
     }
 }
 

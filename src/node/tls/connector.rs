@@ -6,12 +6,11 @@ use std::sync::Arc;
 use futures_lite::io::{AsyncRead, AsyncWrite};
 use futures_rustls::TlsConnector;
 use futures_rustls::client::TlsStream;
-use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection};
 
 use super::certificate::Certificate;
 use super::files::{certificates, file_error};
-use super::{ClientFiles, TlsError, handshake};
+use super::{ClientFiles, TlsError, for_host, handshake};
 use crate::io::pool::Pool;
 
 static HANDSHAKES: Pool = Pool::new("connects");
@@ -59,12 +58,11 @@ impl Connector {
         host: &str,
         mut stream: S,
     ) -> io::Result<TlsStream<S>> {
-        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        let new = ClientConnection::new(Arc::clone(&self.config), name.clone())
-            .map_err(io::Error::other)?;
+        let (config, name) = for_host(&self.config, host)?;
+        let new =
+            ClientConnection::new(Arc::clone(&config), name.clone()).map_err(io::Error::other)?;
         let done = handshake::complete(new, &mut stream, &HANDSHAKES).await?;
-        let connector = TlsConnector::from(Arc::clone(&self.config));
-        connector
+        TlsConnector::from(config)
             .connect_with(name, stream, |new| *new = done)
             .await
     }

@@ -14,6 +14,7 @@ mod names;
 mod rejection;
 mod revocation;
 mod self_signed;
+mod server_name;
 mod trust;
 mod verifier;
 mod view;
@@ -29,7 +30,7 @@ use std::time::Duration;
 use futures_lite::io::{AsyncRead, AsyncWrite};
 use futures_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::ServerName;
+use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, ClientConnection, CommonState, ServerConfig, ServerConnection};
 
 use self::certificate::Certificate;
@@ -39,6 +40,8 @@ use self::files::{CIPHERS, load, provider};
 use self::identity::Identity;
 pub use self::rejection::explain;
 pub use self::self_signed::SelfSigned;
+pub use self::server_name::for_host;
+pub(crate) use self::server_name::is_valid_server_name;
 use self::trust::Trust;
 use crate::io::clock;
 use crate::io::clock::pause;
@@ -243,7 +246,7 @@ impl Tls {
         mut stream: S,
     ) -> io::Result<TlsStream<S>> {
         let client = Arc::clone(&self.current().client);
-        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+        let (client, name) = for_host(&client, host)?;
         let new =
             ClientConnection::new(Arc::clone(&client), name.clone()).map_err(io::Error::other)?;
         let done = handshake::complete(new, &mut stream, &self.pool).await?;
@@ -299,6 +302,11 @@ impl Tls {
 pub fn common_name(connection: &CommonState) -> Option<Arc<str>> {
     let name = leaf(connection)?.common_name?;
     (!name.is_empty()).then(|| name.into())
+}
+
+/// Returns whether a certificate names a host. Checks nothing else.
+pub(crate) fn has_host(certificate: &CertificateDer<'_>, host: &str) -> bool {
+    Certificate::parse(certificate).is_ok_and(|leaf| leaf.hosts.contains(host))
 }
 
 /// Returns the certificate of the other side, which the handshake has verified.

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use kontiki_keys::KeyError;
 use rustls::{AlertDescription, CertificateError, Error, OtherError, PeerMisbehaved};
 
+use super::server_name::host_of;
+
 /// Reason why a certificate is rejected.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Rejection {
@@ -107,7 +109,7 @@ fn certificate_text(error: &CertificateError) -> String {
             expected,
             presented,
         } => {
-            let host = expected.to_str();
+            let host = host_of(expected);
             return format!(
                 "the certificate is for {presented:?}, not for {host:?}; connect to one of its hosts, or add this host to \
                  its subjectAltName"

@@ -14,6 +14,7 @@ use rustls::{
 use super::TlsVersion;
 use super::certificate::{Certificate, Usage};
 use super::rejection::{Fault, Rejection};
+use super::server_name::host_of;
 use super::trust::Trust;
 
 /// Verifies clients.
@@ -79,7 +80,7 @@ impl ServerCertVerifier for Servers {
         if let Some(trust) = &self.0 {
             let chain = parse(leaf, intermediates)?;
             trust.verify(&chain, Usage::Server, now)?;
-            if !chain[0].hosts.contains(&name.to_str()) {
+            if !chain[0].hosts.contains(&host_of(name)) {
                 let (expected, presented) = (name.to_owned(), chain[0].hosts.shown());
                 return Err(CertificateError::NotValidForNameContext {
                     expected,
