@@ -4,6 +4,7 @@
 //! functions block: never call them on a core.
 
 pub mod hosts;
+pub mod resolv_conf;
 
 use std::io;
 use std::net::SocketAddr;

@@ -5,10 +5,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_node::tls::explain;
-use rustls::pki_types::ServerName;
+use kontiki_node::io::hosts;
+use kontiki_node::tls::{explain, for_host};
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
-use ureq::unversioned::resolver::DefaultResolver;
+use ureq::config::Config;
+use ureq::http::Uri;
+use ureq::unversioned::resolver::{DefaultResolver, ResolvedSocketAddrs, Resolver};
 use ureq::unversioned::transport::{
     Buffers, ConnectProxyConnector, ConnectionDetails, Connector, Either, LazyBuffers, NextTimeout,
     TcpConnector, Transport, TransportAdapter,
@@ -38,7 +40,7 @@ pub(super) fn agent(host: &str, port: u16, tls: Option<Arc<ClientConfig>>) -> Ag
         .timeout_global(Some(REQUEST_TIME_MAX));
     let connector = ().chain(ConnectProxyConnector::default());
     let connector = connector.chain(TcpConnector::default()).chain(Tls(tls));
-    Agent::with_parts(config.build(), connector, DefaultResolver::default())
+    Agent::with_parts(config.build(), connector, Hosts)
 }
 
 /// Makes a proxy use `CONNECT` for plain HTTP too, so that it neither caches responses nor rewrites signed requests.
@@ -91,6 +93,26 @@ fn is_in_range(address: IpAddr, range: &str) -> Option<bool> {
     Some(shared_count >= bit_count.parse().ok()?)
 }
 
+/// Replaces the resolver of ureq, so that buckets are found as members are.
+#[derive(Debug)]
+struct Hosts;
+
+impl Resolver for Hosts {
+    fn resolve(&self, uri: &Uri, _: &Config, _: NextTimeout) -> Result<ResolvedSocketAddrs, Error> {
+        let parts = uri.scheme().zip(uri.authority());
+        let socket = parts.and_then(|(scheme, host)| DefaultResolver::host_and_port(scheme, host));
+        let socket = socket.as_deref().and_then(|text| text.rsplit_once(':'));
+        let (host, port) = socket.ok_or(Error::HostNotFound)?;
+        let port = port.parse().map_err(|_| Error::HostNotFound)?;
+        let mut addresses = self.empty();
+        for address in hosts::look_up(host.trim_matches(['[', ']']), port)? {
+            // Ignore errors: the list is full.
+            let _pushed = addresses.try_push(address);
+        }
+        Ok(addresses)
+    }
+}
+
 /// Replaces the TLS of ureq, which takes no other verifier of certificates.
 #[derive(Debug)]
 struct Tls(Option<Arc<ClientConfig>>);
@@ -114,11 +136,11 @@ impl<In: Transport> Connector<In> for Tls {
         }
         let config = self
             .0
-            .clone()
+            .as_ref()
             .ok_or(Error::Tls("an https proxy needs an https endpoint"))?;
         let host = details.uri.host().unwrap_or_default();
-        let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned());
-        let name = name.map_err(|_| Error::Tls("invalid host name"))?;
+        let (config, name) = for_host(config, host.trim_matches(['[', ']']))
+            .map_err(|_| Error::Tls("invalid host name"))?;
         let mut connection = ClientConnection::new(config, name)?;
         let mut socket = TransportAdapter::new(inner.boxed(), Arc::clone(&details.current_time));
         socket.set_timeout(details.timeout);
