@@ -11,7 +11,7 @@ use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use kontiki_engine::base::url::Url;
 use kontiki_node::config::{EXIT_USAGE, LogFormat, LogLevel, LogOutput, LogSettings, tidy_list};
 use kontiki_node::gateway::{self, ADDRESSES_MAX, Settings};
-use kontiki_node::io::dns::Resolver;
+use kontiki_node::io::dns::look_up_srv;
 use kontiki_node::io::{heap, hosts};
 use kontiki_node::logging;
 use kontiki_node::tls::ClientFiles;
@@ -177,18 +177,20 @@ impl Start {
             .as_ref()
             .filter(|name| !name.is_empty());
         let suffix = name.map(|name| format!("-{name}")).unwrap_or_default();
-        let plain = self.insecure_discovery.then_some(("etcd-client", false));
+        let plain = self.insecure_discovery.then_some("etcd-client");
+        let services = ["etcd-client-ssl"].into_iter().chain(plain);
+        let names = Vec::from_iter(services.map(|name| format!("_{name}{suffix}._tcp.{domain}")));
+        let results = look_up_srv(&names, None);
         let (mut found, mut faults) = (Vec::new(), Vec::new());
-        for (service, is_secure) in [("etcd-client-ssl", true)].into_iter().chain(plain) {
-            let name = format!("_{service}{suffix}._tcp.{domain}");
+        for ((name, is_secure), result) in names.iter().zip([true, false]).zip(results) {
             let parse =
                 |(host, port)| Url::parse_endpoint(&format!("{host}:{port}"), is_secure).ok();
-            match Resolver::new(None).and_then(|resolver| resolver.srv(&name)) {
+            match result {
                 Ok(targets) => {
                     found.extend(targets.into_iter().filter_map(parse));
                     faults.push(format!("{name} has no SRV records"));
                 }
-                Err(error) => faults.push(format!("{name}: {error}")),
+                Err(error) => faults.push(error.to_string()),
             }
         }
         if found.is_empty() {

@@ -8,7 +8,7 @@ use clap::builder::BoolishValueParser;
 use clap::{Arg, Args, Command, FromArgMatches, Parser, ValueEnum};
 use kontiki_node::client::{Client, KeepAlive, Settings};
 use kontiki_node::config::{ClientAccess, Kind, Login, Value, ValueError, tidy_list};
-use kontiki_node::io::dns::Resolver;
+use kontiki_node::io::dns::look_up_srv;
 use kontiki_node::tls::ClientFiles;
 
 use super::cobra;
@@ -229,22 +229,21 @@ impl Flags {
             .as_ref()
             .map(|name| format!("-{name}"))
             .unwrap_or_default();
-        let resolver = Resolver::new(None).map_err(Failure::error)?;
-        let mut endpoints = Vec::new();
-        for (service, scheme) in [("etcd-client-ssl", "https"), ("etcd-client", "http")] {
-            let targets = resolver
-                .srv(&format!("_{service}{suffix}._tcp.{domain}"))
-                .map_err(Failure::error)?;
-            endpoints.extend(
-                targets
-                    .iter()
-                    .map(|(host, port)| format!("{scheme}://{host}:{port}")),
-            );
+        let names = ["etcd-client-ssl", "etcd-client"]
+            .map(|service| format!("_{service}{suffix}._tcp.{domain}"));
+        let (mut endpoints, mut failure) = (Vec::new(), None);
+        for (scheme, result) in ["https", "http"].into_iter().zip(look_up_srv(&names, None)) {
+            let url = |(host, port)| format!("{scheme}://{host}:{port}");
+            match result {
+                Ok(targets) => endpoints.extend(targets.into_iter().map(url)),
+                Err(error) => failure = Some(error.to_string()),
+            }
         }
+        // Unlike a member, a command needs no complete list.
         if endpoints.is_empty() {
-            return Err(Failure::error(format!(
-                "{domain} has no SRV records of etcd-client{suffix}"
-            )));
+            return Err(Failure::error(failure.unwrap_or_else(|| {
+                format!("{domain} has no SRV records of etcd-client{suffix}")
+            })));
         }
         Ok(endpoints)
     }

@@ -3,89 +3,51 @@
 //! The C library's `getaddrinfo` lacks SRV records. Their lookup blocks its thread, and so runs before the cores start.
 
 use std::collections::BTreeSet;
+use std::io::ErrorKind::{Interrupted, WouldBlock};
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
 
-use simple_dns::rdata::RData;
+use kontiki_dial::resolv_conf::ResolvConf;
+use simple_dns::rdata::{OPT, RData};
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE, header_buffer};
 
 use super::background::run_background;
+use super::clock::Clock;
 use super::hosts;
 use super::random::random_u64;
 
-const RESOLV_CONF: &str = "/etc/resolv.conf";
-const PORT: u16 = 53;
-/// Time for one response.
-const TIMEOUT: Duration = Duration::from_secs(3);
-/// Questions to each server before a lookup fails.
-const ATTEMPTS: usize = 2;
-/// Kind of the error for the response code REFUSED. No socket fails with it.
+/// Size of a response over UDP that queries allow, as in Go. Without EDNS it is 512 bytes.
+const UDP_RESPONSE_BYTES_MAX: u16 = 1_232;
+const HEADER_BYTES: usize = 12;
+/// Kind of the error for a server that declines a query. No socket fails with it.
 const REFUSED: io::ErrorKind = io::ErrorKind::NotFound;
 
 /// Hosts and ports of a service.
 pub type Targets = BTreeSet<(String, u16)>;
 
-/// Name servers, and the domains that complete a short name.
-pub struct Resolver {
-    servers: Vec<SocketAddr>,
-    search: Vec<String>,
-}
-
-impl Resolver {
-    /// Uses `server`, or else the configuration of the system.
-    pub fn new(server: Option<SocketAddr>) -> io::Result<Resolver> {
-        if let Some(server) = server {
-            return Ok(Resolver {
-                servers: vec![server],
-                search: Vec::new(),
-            });
+/// Returns the targets of each service of one domain, such as those with and without TLS. `server` replaces the system's
+/// configuration.
+///
+/// The first search domain with records of any service decides about all services. Failures in other domains count only
+/// if no domain has records. [`is_refusal`] tells an error that every attempt will meet from one that may hide targets.
+#[must_use]
+pub fn look_up_srv(services: &[String], server: Option<SocketAddr>) -> Vec<io::Result<Targets>> {
+    let conf = server.map_or_else(ResolvConf::read, ResolvConf::of_server);
+    let names = Vec::from_iter(services.iter().map(|name| conf.absolute_names(name)));
+    let mut nothing = Vec::from_iter(services.iter().map(|_| Ok(Targets::new())));
+    for domain in 0..names.iter().map(Vec::len).min().unwrap_or(0) {
+        let results = Vec::from_iter(names.iter().map(|names| ask_any(&conf, &names[domain])));
+        if results.iter().flatten().any(|found| !found.is_empty()) {
+            return results;
         }
-        let text = std::fs::read(RESOLV_CONF)
-            .map_err(|error| io::Error::other(format!("{RESOLV_CONF}: {error}")))?;
-        let (config, _unknown_lines) = resolv_conf::Config::parse_with_errors(&text);
-        let servers = config.get_nameservers_or_local().into_iter();
-        Ok(Resolver {
-            servers: servers
-                .map(|server| SocketAddr::new(server.into(), PORT))
-                .collect(),
-            search: config.get_last_search_or_domain().cloned().collect(),
-        })
+        let merge = |(earlier, result): (io::Result<_>, io::Result<_>)| match result {
+            Ok(_) => earlier,
+            Err(error) => Err(graver(earlier.err(), error)),
+        };
+        nothing = nothing.into_iter().zip(results).map(merge).collect();
     }
-
-    /// Returns the targets of a service. They are empty only if a server has said that there are none.
-    ///
-    /// # Errors
-    /// [`is_refusal`] tells an error that every attempt will meet from one that may hide targets.
-    pub fn srv(&self, name: &str) -> io::Result<Targets> {
-        let search = self.search.iter().filter(|_| !name.ends_with('.'));
-        let mut nothing = Ok(Targets::new());
-        for name in [name.to_owned()]
-            .into_iter()
-            .chain(search.map(|domain| format!("{name}.{domain}")))
-        {
-            match self.ask_any(&name) {
-                Ok(found) if !found.is_empty() => return Ok(found),
-                Ok(_) => {}
-                Err(error) => nothing = Err(graver(nothing.err(), error)),
-            }
-        }
-        nothing
-    }
-
-    fn ask_any(&self, name: &str) -> io::Result<Targets> {
-        let mut failure = None;
-        for server in self.servers.repeat(ATTEMPTS) {
-            match ask(server, name) {
-                Ok(found) => return Ok(found),
-                Err(error) => {
-                    let text = format!("name server {server}: {error}");
-                    failure = Some(graver(failure, io::Error::new(error.kind(), text)));
-                }
-            }
-        }
-        Err(failure.unwrap_or_else(|| io::Error::other("no name server is configured")))
-    }
+    nothing
 }
 
 /// Returns whether all failed queries of a lookup were refused. A server without upstream servers refuses unknown names.
@@ -101,7 +63,21 @@ fn graver(earlier: Option<io::Error>, error: io::Error) -> io::Error {
         .unwrap_or(error)
 }
 
-fn ask(server: SocketAddr, name: &str) -> io::Result<Targets> {
+fn ask_any(conf: &ResolvConf, name: &str) -> io::Result<Targets> {
+    let mut failure = None;
+    for &server in (0..conf.attempts).flat_map(|_| &conf.servers) {
+        match ask(conf, server, name) {
+            Ok(found) => return Ok(found),
+            Err(error) => {
+                let text = format!("name server {server}, asked for {name}: {error}");
+                failure = Some(graver(failure, io::Error::new(error.kind(), text)));
+            }
+        }
+    }
+    Err(failure.expect("there is a server and an attempt"))
+}
+
+fn ask(conf: &ResolvConf, server: SocketAddr, name: &str) -> io::Result<Targets> {
     let mut query = Packet::new_query(random_u64()? as u16);
     query.set_flags(PacketFlag::RECURSION_DESIRED);
     query.questions.push(Question::new(
@@ -110,20 +86,34 @@ fn ask(server: SocketAddr, name: &str) -> io::Result<Targets> {
         CLASS::IN.into(),
         false,
     ));
-    let question = query.build_bytes_vec().map_err(io::Error::other)?;
-    let mut bytes = over_udp(server, &question)?;
-    if header_buffer::has_flags(&bytes, PacketFlag::TRUNCATION).map_err(io::Error::other)? {
-        bytes = over_tcp(server, &question)?;
+    *query.opt_mut() = Some(OPT {
+        opt_codes: Vec::new(),
+        udp_packet_size: UDP_RESPONSE_BYTES_MAX,
+        version: 0,
+    });
+    let mut bytes = exchange(conf, server, &query)?;
+    // A server without EDNS rejects the option.
+    if let Ok(RCODE::FormatError | RCODE::NotImplemented) = header_buffer::rcode(&bytes) {
+        *query.opt_mut() = None;
+        bytes = exchange(conf, server, &query)?;
     }
-    let response = Packet::parse(&bytes).map_err(io::Error::other)?;
-    if response.id() != query.id() || !response.has_flags(PacketFlag::RESPONSE) {
-        return Err(io::Error::other("the response does not match the query"));
-    }
-    if response.rcode() == RCODE::Refused {
-        return Err(io::Error::new(REFUSED, "the query was refused"));
-    }
-    if !matches!(response.rcode(), RCODE::NoError | RCODE::NameError) {
-        return Err(io::Error::other(format!("{:?}", response.rcode())));
+    targets_of(&Packet::parse(&bytes).map_err(io::Error::other)?)
+}
+
+fn targets_of(response: &Packet<'_>) -> io::Result<Targets> {
+    // The server neither has the zone nor asks other servers, so its empty response proves nothing.
+    let is_referral = response.answers.is_empty()
+        && response.additional_records.is_empty()
+        && response.opt().is_none()
+        && !response.has_flags(PacketFlag::AUTHORITATIVE_ANSWER)
+        && !response.has_flags(PacketFlag::RECURSION_AVAILABLE);
+    match response.rcode() {
+        RCODE::Refused => return Err(io::Error::new(REFUSED, "the query was refused")),
+        RCODE::NoError if is_referral => {
+            return Err(io::Error::new(REFUSED, "the server offers no recursion"));
+        }
+        RCODE::NoError | RCODE::NameError => {}
+        code => return Err(io::Error::other(format!("{code:?}"))),
     }
     let targets = response
         .answers
@@ -136,7 +126,25 @@ fn ask(server: SocketAddr, name: &str) -> io::Result<Targets> {
     Ok(targets.filter(|(host, _)| !host.is_empty()).collect())
 }
 
-fn over_udp(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
+/// Returns the response to a query. A truncated response is fetched again over TCP.
+fn exchange(conf: &ResolvConf, server: SocketAddr, query: &Packet<'_>) -> io::Result<Vec<u8>> {
+    if !conf.is_tcp_only {
+        let response = over_udp(server, query, conf.timeout)?;
+        if !header_buffer::has_flags(&response, PacketFlag::TRUNCATION).unwrap_or(false) {
+            return Ok(response);
+        }
+    }
+    over_tcp(server, query, conf.timeout)
+}
+
+/// Only the header is checked: a truncated response may end anywhere, and an error may lack the question.
+fn is_response_to(query: &Packet<'_>, bytes: &[u8]) -> bool {
+    bytes.len() >= HEADER_BYTES
+        && header_buffer::id(bytes).is_ok_and(|id| id == query.id())
+        && header_buffer::has_flags(bytes, PacketFlag::RESPONSE).unwrap_or(false)
+}
+
+fn over_udp(server: SocketAddr, query: &Packet<'_>, timeout: Duration) -> io::Result<Vec<u8>> {
     let any: IpAddr = if server.is_ipv4() {
         Ipv4Addr::UNSPECIFIED.into()
     } else {
@@ -144,37 +152,42 @@ fn over_udp(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
     };
     let socket = UdpSocket::bind((any, 0))?;
     socket.connect(server)?;
-    socket.set_read_timeout(Some(TIMEOUT))?;
-    socket.send(question)?;
+    socket.send(&query.build_bytes_vec().map_err(io::Error::other)?)?;
     let mut response = vec![0; u16::MAX.into()];
-    let size = loop {
-        match socket.recv(&mut response) {
-            // The kernel never restarts a read that has a timeout.
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                return Err(io::ErrorKind::TimedOut.into());
-            }
-            result => break result?,
+    let clock = Clock::new();
+    let began = clock.now();
+    loop {
+        let time_left = timeout.saturating_sub(clock.now().since(began));
+        if time_left.is_zero() {
+            return Err(io::ErrorKind::TimedOut.into());
         }
-    };
-    // Shorter than a header.
-    if size < 12 {
-        return Err(io::ErrorKind::UnexpectedEof.into());
+        socket.set_read_timeout(Some(time_left))?;
+        match socket.recv(&mut response) {
+            Ok(size) if is_response_to(query, &response[..size]) => {
+                response.truncate(size);
+                return Ok(response);
+            }
+            // The kernel never restarts a read that has a timeout.
+            Err(error) if !matches!(error.kind(), Interrupted | WouldBlock) => return Err(error),
+            _ => {}
+        }
     }
-    response.truncate(size);
-    Ok(response)
 }
 
-fn over_tcp(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
-    let mut stream = TcpStream::connect_timeout(&server, TIMEOUT)?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
+fn over_tcp(server: SocketAddr, query: &Packet<'_>, timeout: Duration) -> io::Result<Vec<u8>> {
+    let question = query.build_bytes_vec().map_err(io::Error::other)?;
+    let mut stream = TcpStream::connect_timeout(&server, timeout)?;
+    stream.set_read_timeout(Some(timeout))?;
     let mut size = u16::try_from(question.len())
         .map_err(io::Error::other)?
         .to_be_bytes();
-    stream.write_all(&[&size, question].concat())?;
+    stream.write_all(&[size.as_slice(), &question].concat())?;
     stream.read_exact(&mut size)?;
     let mut response = vec![0; u16::from_be_bytes(size).into()];
     stream.read_exact(&mut response)?;
+    if !is_response_to(query, &response) {
+        return Err(io::Error::other("the response does not match the query"));
+    }
     Ok(response)
 }
 
@@ -195,10 +208,9 @@ pub(crate) async fn find_absolute(name: String) -> io::Result<()> {
     run_background("resolver", move || hosts::ask_system(&name, 0).map(drop)).await?
 }
 
-/// Returns the domains that complete a short name. There are none without a readable configuration, as in the C library.
+/// Returns the domains that complete a short name.
 pub(crate) async fn search_domains() -> io::Result<Vec<String>> {
-    let read = || Resolver::new(None).map(|system| system.search);
-    Ok(run_background("resolver", read).await?.unwrap_or_default())
+    run_background("resolver", || ResolvConf::read().search).await
 }
 
 /// Returns whether an error of [`resolve`] says that the name has no address, and not that the lookup failed. This is

@@ -1,8 +1,8 @@
 //! Discovery of the first members, at the first start of a member: by SRV records, or at etcd's discovery service.
 //!
-//! All first members must arrive at the same list, because the cluster's id follows from it. So a lookup that fails in part
-//! fails as a whole. The exception is a refused query for the scheme that this member does not use: that is the policy of
-//! the name server, and no passing fault.
+//! All first members must arrive at the same list, because the cluster's id follows from it. So a failed query in the domain
+//! of the records fails the start. The exception is a refused query for the scheme that this member does not use: that is
+//! the policy of the name server, and no passing fault.
 
 use std::io;
 use std::net::SocketAddr;
@@ -17,7 +17,7 @@ use super::peer_urls::is_among;
 use crate::config::texts;
 use crate::config::{self, ClientAccess, Config, ConfigError, Discovery, Founding, Url};
 use crate::io::clock::pause;
-use crate::io::dns::{Resolver, is_refusal};
+use crate::io::dns::{is_refusal, look_up_srv};
 use crate::rpc::client::{CallError, Client, ClientError, Retry};
 
 /// Pause between two looks at the registered members.
@@ -89,13 +89,14 @@ fn by_srv(
 ) -> Result<Founding, DiscoveryError> {
     let advertised = &config.urls.advertise_peer;
     let mut urls = Vec::new();
-    for (name, is_secure) in names.iter().zip([true, false]) {
+    let results = look_up_srv(names, server);
+    for ((name, is_secure), result) in names.iter().zip([true, false]).zip(results) {
         let failed = |source| DiscoveryError::Lookup {
             name: name.clone(),
             source,
         };
         let is_used = advertised.iter().any(|own| own.is_secure() == is_secure);
-        let targets = match Resolver::new(server).map_err(failed)?.srv(name) {
+        let targets = match result {
             Err(error) if is_refusal(&error) && !is_used => {
                 tracing::info!(name, %error, "ignoring the SRV name of the scheme that this member does not use");
                 continue;
