@@ -42,8 +42,12 @@ type roles []int
 type fault struct {
 	text string
 	// length is the time from the start of the episode until the fault has ended.
-	length    time.Duration
+	length time.Duration
+	// start is the time from the start of the episode until the fault begins.
+	start     time.Duration
 	needsDisk bool
+	// isPair is set if this consists of two faults. isLoad is set if it only sends calls, and so counts as none.
+	isPair, isLoad bool
 	// play returns when the fault has ended.
 	play func(*side, roles)
 }
@@ -54,6 +58,7 @@ func (f fault) String() string { return f.text }
 func (f fault) delayed(wait time.Duration) fault {
 	play := f.play
 	f.text, f.length = fmt.Sprintf("after %v: %s", wait, f.text), wait+f.length
+	f.start += wait
 	f.play = func(s *side, r roles) {
 		time.Sleep(wait)
 		play(s, r)
@@ -67,6 +72,7 @@ func (f fault) beside(other fault) fault {
 		text:      f.text + ", and " + other.text,
 		length:    max(f.length, other.length),
 		needsDisk: f.needsDisk || other.needsDisk,
+		isPair:    !f.isLoad && !other.isLoad,
 		play: func(s *side, r roles) {
 			var playing sync.WaitGroup
 			playing.Go(func() { other.play(s, r) })
@@ -157,7 +163,7 @@ func narrow(l links, megabits int, writer role, length time.Duration) fault {
 // largePuts sends bursts of puts to a member. They count as calls of an application.
 func largePuts(target role, size int, length time.Duration) fault {
 	const count, interval = 3, 4 * second
-	return fault{text: fmt.Sprintf("puts of %d kB at %v", size/1000, target), length: length, play: func(s *side, r roles) {
+	return fault{text: fmt.Sprintf("puts of %d kB at %v", size/1000, target), length: length, isLoad: true, play: func(s *side, r roles) {
 		client, value := s.connect(s.members[r[target]]), strings.Repeat("v", size)
 		puts := pace{name: fmt.Sprint("large put at m", r[target]), deadline: patientDeadline}
 		for left := length; left > 0; left -= interval {

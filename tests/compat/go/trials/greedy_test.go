@@ -24,7 +24,7 @@ const (
 
 // greedyClient is a fault. Its own losses are noted, and not compared: it may pay for its greed.
 func greedyClient(kind greedy.Kind, target role) fault {
-	return fault{text: fmt.Sprintf("greedy client with %s: %v", kind.Name, target), length: greedyTime, play: func(s *side, r roles) {
+	return fault{text: fmt.Sprintf("greedy client with %s: %v", kind.Name, target), length: greedyTime, isLoad: true, play: func(s *side, r roles) {
 		ctx, cancel := context.WithTimeout(s.t.Context(), greedyTime)
 		defer cancel()
 		config := clientv3.Config{Endpoints: []string{s.members[r[target]].Address}}

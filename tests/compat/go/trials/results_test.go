@@ -15,10 +15,21 @@ import (
 	"kontiki/tests/member"
 )
 
+const (
+	// faultsAtOnceMax is the most simultaneous faults under which Kontiki's clients must not lose more than etcd's.
+	faultsAtOnceMax = 2
+	// In the sum, Kontiki's clients may have the losses of etcd's divided by sumDivisor.
+	sumDivisor = 5
+	// sumSchedulesMin is the number of schedules from which the sum is judged. In fewer, a single schedule may decide it.
+	sumSchedulesMin = 100
+)
+
 // result has the rounds of one schedule. It is saved after each round.
 type result struct {
 	Name    string
 	Members int
+	// Faults is the highest number of faults at a time.
+	Faults int
 	// Inputs is a hash of the schedule, both servers and this test. A saved result with other inputs is discarded.
 	Inputs string
 	Rounds []round
@@ -49,12 +60,15 @@ func (r result) worseCount() (count int) {
 	return count
 }
 
+// countsOnlyInSum reports whether the schedule has too many faults at a time to be judged alone.
+func (r result) countsOnlyInSum() bool { return r.Faults > faultsAtOnceMax }
+
 // countsAgainst reports whether Kontiki was worse in two of three rounds.
-func (r result) countsAgainst() bool { return r.worseCount() >= 2 }
+func (r result) countsAgainst() bool { return !r.countsOnlyInSum() && r.worseCount() >= 2 }
 
 // isDecided reports whether no more round is needed. Only a schedule whose first round was worse is repeated.
 func (r result) isDecided() bool {
-	return len(r.Rounds) > 0 && r.worseCount() == 0 || r.countsAgainst() || len(r.Rounds) == 3
+	return len(r.Rounds) > 0 && (r.worseCount() == 0 || r.countsOnlyInSum()) || r.countsAgainst() || len(r.Rounds) == 3
 }
 
 // resume takes the rounds from a file, if it has the same inputs.
@@ -70,18 +84,38 @@ func (r result) save(path string) {
 	member.Must(0, os.Rename(path+".new", path))
 }
 
-// table shows the first round of each schedule. Repeats would bias the sum, since only worse schedules have them.
+// sum adds the first round of each schedule. Repeats would bias it, since only worse schedules have them.
+func sum(results []result) (total round, count int) {
+	for _, r := range results {
+		if len(r.Rounds) > 0 {
+			first := r.Rounds[0]
+			total = round{Kontiki: total.Kontiki.plus(first.Kontiki), Etcd: total.Etcd.plus(first.Etcd),
+				Proxied: [2]losses{total.Proxied[0].plus(first.Proxied[0]), total.Proxied[1].plus(first.Proxied[1])}}
+			count++
+		}
+	}
+	return total, count
+}
+
+// sumCountsAgainst reports whether enough schedules were played, and any kind of loss exceeds its share of etcd's.
+func sumCountsAgainst(results []result) bool {
+	total, count := sum(results)
+	e := total.Etcd
+	allowed := losses{FailedCalls: e.FailedCalls / sumDivisor, LostLeases: e.LostLeases / sumDivisor, EndedWatches: e.EndedWatches / sumDivisor}
+	return count >= sumSchedulesMin && total.Kontiki.exceeds(allowed)
+}
+
+// table shows the first round of each schedule, and their sum.
 func table(results []result) string {
 	var text strings.Builder
 	w := tabwriter.NewWriter(&text, 0, 0, 2, ' ', tabwriter.AlignRight)
-	fmt.Fprintln(w, "\t\t\t\tfailed calls\t\tlost leases\t\tended watches\t\tseconds unserved\t\trounds\t")
-	fmt.Fprintln(w, "schedule\tmembers\ttimeout\tcalls\t"+strings.Repeat("Kontiki\tetcd\t", 4)+"worse\t")
-	row := func(name string, members, timeout any, r round, verdict string) {
+	fmt.Fprintln(w, "\t\t\t\t\tfailed calls\t\tlost leases\t\tended watches\t\tseconds unserved\t\trounds\t")
+	fmt.Fprintln(w, "schedule\tmembers\tfaults\ttimeout\tcalls\t"+strings.Repeat("Kontiki\tetcd\t", 4)+"worse\t")
+	row := func(name string, members, faults, timeout any, r round, verdict string) {
 		k, e := r.Kontiki, r.Etcd
-		fmt.Fprintf(w, "%s\t%v\t%v\t%d\t%d\t%d\t%d\t%d\t%d\t%d\t%.1f\t%.1f\t%s\n", name, members, timeout, k.Calls, k.FailedCalls, e.FailedCalls,
+		fmt.Fprintf(w, "%s\t%v\t%v\t%v\t%d\t%d\t%d\t%d\t%d\t%d\t%d\t%.1f\t%.1f\t%s\n", name, members, faults, timeout, k.Calls, k.FailedCalls, e.FailedCalls,
 			k.LostLeases, e.LostLeases, k.EndedWatches, e.EndedWatches, k.Unserved.Seconds(), e.Unserved.Seconds(), verdict)
 	}
-	var sum, proxied round
 	against, undecided, void := 0, 0, 0
 	for _, r := range results {
 		if void += len(r.Void); !r.isDecided() {
@@ -94,24 +128,29 @@ func table(results []result) string {
 		if r.countsAgainst() {
 			verdict, against = verdict+"  WORSE", against+1
 		}
-		row(r.Name, r.Members, r.Rounds[0].Timeout, r.Rounds[0], verdict)
-		sum = round{Kontiki: sum.Kontiki.plus(r.Rounds[0].Kontiki), Etcd: sum.Etcd.plus(r.Rounds[0].Etcd)}
-		proxied = round{Kontiki: proxied.Kontiki.plus(r.Rounds[0].Proxied[0]), Etcd: proxied.Etcd.plus(r.Rounds[0].Proxied[1])}
+		row(r.Name, r.Members, r.Faults, r.Rounds[0].Timeout, r.Rounds[0], verdict)
 	}
-	row("sum", "", "", sum, "\t")
-	row("TCP gateway", "", "", proxied, "\t")
+	total, _ := sum(results)
+	verdict := "\t"
+	if sumCountsAgainst(results) {
+		verdict += "  WORSE"
+	}
+	row("sum", "", "", "", total, verdict)
+	row("TCP gateway", "", "", "", round{Kontiki: total.Proxied[0], Etcd: total.Proxied[1]}, "\t")
 	_ = w.Flush()
 	return fmt.Sprintf("%s%d of %d schedules count against Kontiki; %d undecided; %d void rounds\n",
 		&text, against, len(results), undecided, void)
 }
 
-// Goal: a schedule counts against Kontiki if any kind of loss is higher in two of three rounds.
+// Goal: a schedule counts against Kontiki if any kind of loss is higher in two of three rounds, unless it has three
+// faults at a time.
 func TestVerdict(t *testing.T) {
 	equal := round{Kontiki: losses{FailedCalls: 2, Unserved: second}, Etcd: losses{FailedCalls: 2}}
 	worse := round{Kontiki: losses{LostLeases: 1}, Etcd: losses{FailedCalls: 9}}
+	faults := 2
 	check := func(decided, against bool, rounds ...round) {
 		t.Helper()
-		if r := (result{Rounds: rounds}); r.isDecided() != decided || r.countsAgainst() != against {
+		if r := (result{Faults: faults, Rounds: rounds}); r.isDecided() != decided || r.countsAgainst() != against {
 			t.Errorf("%+v: decided is %t, against is %t", rounds, r.isDecided(), r.countsAgainst())
 		}
 	}
@@ -122,4 +161,41 @@ func TestVerdict(t *testing.T) {
 	check(false, false, worse, equal)
 	check(true, false, worse, equal, equal)
 	check(true, true, worse, equal, worse)
+	faults = 3
+	check(false, false)
+	check(true, false, worse)
+	check(true, false, worse, worse)
+}
+
+// Goal: in the sum of enough first rounds, each kind of loss may be a fifth of etcd's, however many faults caused it.
+func TestVerdictOfSum(t *testing.T) {
+	usual := result{Rounds: []round{{Etcd: losses{FailedCalls: 10, LostLeases: 1}}, {Kontiki: losses{FailedCalls: 999}}}}
+	check := func(against bool, usualCount int, lost losses) {
+		t.Helper()
+		results := append(slices.Repeat([]result{usual}, usualCount), result{}, result{Faults: 3, Rounds: []round{{Kontiki: lost}}})
+		if sumCountsAgainst(results) != against {
+			t.Errorf("%+v beside %d schedules:\n%s", lost, usualCount, table(results))
+		}
+	}
+	check(false, 100, losses{FailedCalls: 200, LostLeases: 20})
+	check(true, 100, losses{FailedCalls: 201})
+	check(true, 100, losses{LostLeases: 21})
+	check(true, 99, losses{EndedWatches: 1})
+	check(false, 98, losses{EndedWatches: 1})
+}
+
+// Goal: only faults that overlap in time count together, and load is no fault.
+func TestFaultsAtOnce(t *testing.T) {
+	cut, pair := gap(allLinks, 2*second), hungSyncs(1, 2*second).beside(restart(2, kill, 2*second))
+	check := func(expected int, faults ...fault) {
+		t.Helper()
+		if plan := (schedule{}).then(second, cut).then(second, faults...); plan.faultsAtOnce() != expected {
+			t.Errorf("%d faults at once in %v", plan.faultsAtOnce(), plan)
+		}
+	}
+	check(1, narrow(allLinks, 1, leader, second))
+	check(1, cut, cut.delayed(3*second))
+	check(2, cut, reset(1, 2).delayed(second))
+	check(2, pair, cut.delayed(3*second))
+	check(3, pair, cut.delayed(second))
 }

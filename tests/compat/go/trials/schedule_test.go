@@ -71,6 +71,24 @@ func (s schedule) faultsEnd() time.Duration {
 // length is the time during which the applications start calls.
 func (s schedule) length() time.Duration { return s.faultsEnd() + recoveryTime }
 
+// faultsAtOnce returns the highest number of faults in force at the same time.
+func (s schedule) faultsAtOnce() (most int) {
+	for _, e := range s.episodes {
+		for _, latest := range e.faults {
+			count := 0
+			for _, f := range e.faults {
+				if !f.isLoad && f.start <= latest.start && latest.start <= f.length {
+					if count++; f.isPair {
+						count++
+					}
+				}
+			}
+			most = max(most, count)
+		}
+	}
+	return most
+}
+
 func (s schedule) needsDisks() bool {
 	return slices.ContainsFunc(s.episodes, func(e episode) bool {
 		return slices.ContainsFunc(e.faults, func(f fault) bool { return f.needsDisk })

@@ -32,7 +32,8 @@ const (
 
 func TestMain(m *testing.M) { member.RunIsolated(m) }
 
-// Goal: no guarantee is broken, and in no schedule do Kontiki's clients lose more than etcd's in two of three rounds.
+// Goal: no guarantee is broken. Under one or two faults at a time, Kontiki's clients lose no more than etcd's. In the sum of
+// all schedules they lose at most a fifth.
 //
 // Without KONTIKI_TRIALS, one round of each kind of fault is played. Its losses are not judged: they depend on timing.
 func TestTrials(t *testing.T) {
@@ -48,12 +49,18 @@ func TestTrials(t *testing.T) {
 	etcd, etcdHash := pin(t, member.Newest(t))
 	ownHash := hash(member.Must(os.ReadFile(member.Must(os.Executable()))))
 	results := make([]result, len(plans))
-	t.Cleanup(func() { fmt.Printf("\n%sresults: %s\n", table(results), directory) })
+	t.Cleanup(func() {
+		fmt.Printf("\n%sresults: %s\n", table(results), directory)
+		if sumCountsAgainst(results) {
+			t.Errorf("in the sum, Kontiki's clients lose more than 1/%d of the calls, leases or watches that etcd's lose", sumDivisor)
+		}
+	})
 	for i, plan := range plans {
 		t.Run(plan.name, func(t *testing.T) {
 			t.Parallel()
 			r, path := &results[i], filepath.Join(directory, plan.name)
-			*r = result{Name: plan.name, Members: plan.members, Inputs: hash(fmt.Append(nil, plan, kontikiHash, etcdHash, ownHash))}
+			*r = result{Name: plan.name, Members: plan.members, Faults: plan.faultsAtOnce(),
+				Inputs: hash(fmt.Append(nil, plan, kontikiHash, etcdHash, ownHash))}
 			play := func(name string) (played *round) {
 				t.Run(name, func(t *testing.T) { played = new(playRound(t, plan, kontiki, etcd, filepath.Join(path, name))) })
 				if played == nil {
