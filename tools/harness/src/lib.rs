@@ -8,7 +8,7 @@
 //! segments   log files of a data directory, seen from outside
 //! archive    data directories of released versions
 //! cpu        CPU time of processes, and binding to CPUs
-//! sandbox    a machine that refuses io_uring
+//! sandbox    a machine that refuses system calls
 //! ```
 //!
 //! Works with kontiki and with etcd, through their common interfaces: flags, the ready line of the log, signals, exit

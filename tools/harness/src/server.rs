@@ -54,6 +54,8 @@ pub struct ServerOptions {
     pub cpu: Option<usize>,
     /// Whether the kernel kills the process at the end of the thread that started it, even after SIGKILL.
     pub ends_with_starter: bool,
+    /// Command that replaces itself by the program, such as `unshare` with its flags.
+    pub launcher: Vec<OsString>,
     /// Whether members speak TLS with each other. `extra` has the flags with its files.
     pub has_peer_tls: bool,
     /// Port on 127.0.0.1 for clients with TLS.
@@ -76,6 +78,7 @@ impl ServerOptions {
             peer_port: free_port()?,
             cpu: None,
             ends_with_starter: false,
+            launcher: Vec::new(),
             has_peer_tls: false,
             tls_port: None,
             extra: Vec::new(),
@@ -109,7 +112,7 @@ impl ServerOptions {
             members => members.to_owned(),
         };
         // Each program replaces itself by the next one, and the last one is the server. The process id stays.
-        let mut words: Vec<OsString> = Vec::new();
+        let mut words = self.launcher.clone();
         if self.ends_with_starter {
             words.extend(["setpriv", "--pdeathsig", "KILL"].map(OsString::from));
         }
