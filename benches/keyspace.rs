@@ -476,6 +476,7 @@ fn longest(name: &str, mut slice: impl FnMut() -> bool) {
 }
 
 fn main() {
+    allocator::install_hooks();
     let small = std::env::args().any(|argument| argument == "--test");
     let scale = if small {
         Scale {

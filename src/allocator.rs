@@ -1,4 +1,16 @@
 //! The allocator and its settings. They are part of the program, so every way of building it has them.
+//!
+//! Hooks make jemalloc return freed pages in the same way on every host: by `madvise`, which never splits a mapping.
+//! They run inside the allocator, so they must not allocate.
+
+#![expect(unsafe_code, reason = "jemalloc's options and hooks are C interfaces")]
+
+use std::ffi::{c_uint, c_void};
+use std::sync::LazyLock;
+
+use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
+use tikv_jemalloc_ctl::{Access, AsName, arenas, raw};
+use tikv_jemalloc_sys::extent_hooks_t;
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
@@ -14,9 +26,73 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 ///
 /// By default, each allocation of 16 KiB or more gets a further page, for a random offset. That is up to a quarter more
 /// memory, which the budget would not count and no defragmentation could free.
-#[expect(unsafe_code, reason = "jemalloc finds its options by a symbol")]
 // SAFETY: jemalloc defines this symbol weakly, as a pointer to a C string, so that a program can replace it. A reference to
 // an array is a thin pointer, and the array ends with a zero.
 #[unsafe(export_name = "_rjem_malloc_conf")]
 static OPTIONS: &[u8; 71] =
     b"thp:always,lg_extent_max_active_fit:63,narenas:8,cache_oblivious:false\0";
+
+static DEFAULT_HOOKS: LazyLock<&extent_hooks_t> = LazyLock::new(|| {
+    // SAFETY: the value is a pointer to a constant of jemalloc, because no other hooks are installed before this read.
+    unsafe { raw::read(b"arena.0.extent_hooks\0") }.expect("the first arena exists")
+});
+
+static HOOKS: LazyLock<extent_hooks_t> = LazyLock::new(|| extent_hooks_t {
+    alloc: Some(map),
+    dalloc: None,
+    // Under `vm.overcommit_memory=2`, the default replaces each run of free pages by a mapping of its own. A fragmented
+    // heap then exceeds `vm.max_map_count`, and the next allocation fails.
+    decommit: None,
+    ..**DEFAULT_HOOKS
+});
+
+/// Creates all arenas, and gives them the hooks.
+pub(crate) fn install_hooks() {
+    // Where all memory gets huge pages, the header of each arena would take 2 MiB.
+    let had_huge_pages = transparent_huge_pages_are_disabled() == Ok(false)
+        && disable_transparent_huge_pages(true).is_ok();
+    create_oversize_arena();
+    for arena in 0..arenas::narenas::read().expect("a control of jemalloc") {
+        let name = format!("arena.{arena}.extent_hooks\0");
+        // The first write creates the arena. Other hooks than the default would request huge pages for its header.
+        for hooks in [*DEFAULT_HOOKS, &*HOOKS] {
+            // SAFETY: the value is a pointer to hooks, which are static and which jemalloc only reads. They can take over
+            // the existing memory of an arena, because they map memory with the default hook.
+            unsafe { raw::write(name.as_bytes(), hooks) }.expect("memory for an arena");
+        }
+    }
+    if had_huge_pages {
+        // Ignores errors: only speed depends on it.
+        let _ = disable_transparent_huge_pages(false);
+    }
+}
+
+/// Creates the last arena, which serves the largest allocations. Only such an allocation creates it.
+fn create_oversize_arena() {
+    let threshold_bytes: usize = b"opt.oversize_threshold\0".name().read().unwrap_or(0);
+    std::hint::black_box(Vec::<u8>::with_capacity(threshold_bytes));
+    // jemalloc has no background thread yet, so it has set this arena to purge at each free. That would block a core.
+    let last = arenas::narenas::read().expect("a control of jemalloc") - 1;
+    let name = format!("arena.{last}.dirty_decay_ms\0");
+    let delay: Result<isize, _> = b"opt.dirty_decay_ms\0".name().read();
+    let _ = delay.and_then(|delay| name.name().write(delay));
+}
+
+/// Maps memory that is writable at once. Under `vm.overcommit_memory=2`, jemalloc would map each part again at its first
+/// use, and so lose the request for huge pages.
+unsafe extern "C" fn map(
+    hooks: *mut extent_hooks_t,
+    address: *mut c_void,
+    size: usize,
+    alignment: usize,
+    zero: *mut bool,
+    commit: *mut bool,
+    arena: c_uint,
+) -> *mut c_void {
+    let default = DEFAULT_HOOKS.alloc.expect("jemalloc requires this hook");
+    // SAFETY: the arguments are jemalloc's. The hook may commit memory unasked, and reports that in `commit`.
+    unsafe {
+        *commit = true;
+        default(hooks, address, size, alignment, zero, commit, arena)
+    }
+}

@@ -10,6 +10,7 @@ const _: () = assert!(
 );
 
 fn main() -> ExitCode {
+    allocator::install_hooks();
     kontiki_node::commit::set(env!("SOURCE_COMMIT"));
     kontiki_cli::run()
 }

@@ -4,7 +4,7 @@
 mod allocator;
 
 use std::hint::black_box;
-use std::sync::Mutex;
+use std::sync::{LockResult, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use kontiki::keyspace::Keyspace;
@@ -15,8 +15,14 @@ use kontiki::keyspace::steps::Steps;
 use kontiki::runtime::heap;
 use rkyv::rancor::Error;
 
-/// Held by tests that depend on the state of the whole heap.
-static HEAP: Mutex<()> = Mutex::new(());
+/// Sets the heap up as a member does. Tests that depend on the state of the whole heap hold the result.
+fn own_heap() -> LockResult<MutexGuard<'static, ()>> {
+    static HEAP: Mutex<()> = Mutex::new(());
+    let alone = HEAP.lock();
+    allocator::install_hooks();
+    heap::begin_small();
+    alone
+}
 
 /// Returns the page faults of this thread that needed no disk.
 fn fault_count() -> u64 {
@@ -29,8 +35,7 @@ fn fault_count() -> u64 {
 /// Goal: a growing heap takes most of its page faults in `prefault`, and not in the allocations after it.
 #[test]
 fn allocations_find_mapped_pages() {
-    let _alone = HEAP.lock();
-    heap::begin_small();
+    let _alone = own_heap();
     heap::release_free_pages();
     let faults_after = |prepare: fn()| -> u64 {
         let round = |_| {
@@ -74,8 +79,7 @@ fn apply(keyspace: &mut Keyspace, effects: Vec<Effect>) {
 /// Goal: one pass closes the holes between small keys, their versions, the index and the leases.
 #[test]
 fn relocation_closes_holes() {
-    let _alone = HEAP.lock();
-    heap::begin_small();
+    let _alone = own_heap();
     let (mut keyspace, mut rng) = (Keyspace::new(), fastrand::Rng::with_seed(1));
     let leases = Vec::from_iter((0..100_000).map(|_| rng.i64(1..)));
     for &id in &leases {

@@ -32,18 +32,20 @@ pub fn memory_limit<'a>(
     meminfo: Option<&str>,
     cgroup_limits: impl IntoIterator<Item = &'a str>,
 ) -> Option<u64> {
-    let total = meminfo.and_then(|text| {
-        let line = text
-            .lines()
-            .find_map(|line| line.strip_prefix("MemTotal:"))?;
-        let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
-        kib.checked_mul(KIB)
-    });
+    let total = meminfo.and_then(|text| meminfo_bytes(text, "MemTotal:"));
     // "max" means no limit and is no number.
     let limits = cgroup_limits
         .into_iter()
         .filter_map(|text| text.trim().parse::<u64>().ok());
     total.into_iter().chain(limits).min()
+}
+
+/// Returns the size in the line of `/proc/meminfo` that begins with `label`.
+#[must_use]
+pub fn meminfo_bytes(meminfo: &str, label: &str) -> Option<u64> {
+    let line = meminfo.lines().find_map(|line| line.strip_prefix(label))?;
+    let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
+    kib.checked_mul(KIB)
 }
 
 /// Memory that a member needs whatever data it holds: staged and recent entries, and the buffers of connections.

@@ -11,6 +11,7 @@ mod certificates;
 mod damaged_files;
 mod follow;
 mod group;
+mod host_memory;
 mod in_memory;
 mod leaders;
 mod local;

@@ -1,0 +1,127 @@
+//! Freed memory returns to the kernel on any host: without overcommit, with locked memory, and with huge pages.
+//!
+//! Only the member sees a changed setting. The tests print their figures.
+
+use std::ffi::OsString;
+use std::fs::read_to_string;
+
+use kontiki::config::meminfo_bytes;
+use kontiki_harness::client::block_on;
+use kontiki_harness::messages::*;
+
+use super::group::{Group, get, put, wait_for};
+use super::readers::memory;
+
+const MIB: usize = 1 << 20;
+/// With its key, such a value takes one page, which its deletion frees.
+const VALUE_BYTES: usize = 3_900;
+const KEY_COUNT: usize = 60_000;
+const DATA_MIB: usize = KEY_COUNT * VALUE_BYTES / MIB;
+
+/// Launcher that shows the mode 2 in a private mount namespace.
+const WITHOUT_OVERCOMMIT: [&str; 6] = [
+    "unshare",
+    "--mount",
+    "--propagation=private",
+    "sh",
+    "-ec",
+    r#"mode=$(mktemp); echo 2 >"$mode"; mount --bind "$mode" /proc/sys/vm/overcommit_memory; rm "$mode"; exec "$0" "$@""#,
+];
+
+fn start(launchers: &[&[&str]], flags: &[&str]) -> Group {
+    let mut group = Group::prepare_on_disk("host-memory", 1, flags);
+    group.options[0].launcher = launchers.concat().iter().map(OsString::from).collect();
+    group.start_missing();
+    group
+}
+
+/// Puts keys that begin with a random digit, so that the deletion of a range leaves scattered keys.
+fn fill(group: &Group) {
+    let mut rng = fastrand::Rng::with_seed(1);
+    let value = bytes::Bytes::from(vec![b'v'; VALUE_BYTES]);
+    let mut put = |number| RequestOp {
+        request: Some(request_op::Request::RequestPut(PutRequest {
+            key: format!("{}/{number}", rng.digit(10)).into(),
+            value: value.clone(),
+            ..PutRequest::default()
+        })),
+    };
+    block_on(async {
+        let client = group.client(0).await;
+        for first in (0..KEY_COUNT).step_by(100) {
+            let txn = TxnRequest {
+                success: (first..first + 100).map(&mut put).collect(),
+                ..TxnRequest::default()
+            };
+            client.call::<TxnResponse>(TXN, &txn).await.expect("room");
+        }
+    });
+}
+
+/// Deletes and compacts this many tenths of the keys. Waits until `measure` has fallen by three quarters of their size.
+fn check_release(group: &Group, tenths: usize, measure: fn(&Group) -> usize) {
+    let full = measure(group) / MIB;
+    let deletion = format!("del 0 {}~", tenths - 1);
+    group.ctl(0, &deletion).expect("a deletion");
+    let revision = block_on(async { put(&group.client(0).await, "other", "v").await });
+    let compaction = format!("compaction --physical {}", revision.expect("a put"));
+    group.ctl(0, &compaction).expect("a compaction");
+    let figures = wait_for(|| {
+        let left = measure(group) / MIB;
+        let figures = format!("{full} MiB when full, {left} MiB after the compaction");
+        match left + DATA_MIB * tenths / 10 * 3 / 4 <= full {
+            true => Ok(figures),
+            false => Err(figures),
+        }
+    });
+    println!("{figures}");
+}
+
+fn resident_bytes(group: &Group) -> usize {
+    memory(group, 0, "RssAnon")
+}
+
+fn process_file(group: &Group, name: &str) -> String {
+    let pid = group.servers[0].as_ref().expect("it runs").pid();
+    format!("/proc/{pid}/{name}")
+}
+
+/// Returns the sum of a field of `smaps`, over the mappings that have a flag.
+fn flagged_bytes(group: &Group, flag: &str, field: &str) -> usize {
+    let smaps = read_to_string(process_file(group, "smaps")).expect("it runs");
+    let (mut sum, mut bytes) = (0, 0);
+    for line in smaps.lines() {
+        bytes = meminfo_bytes(line, field).unwrap_or(bytes);
+        if line.starts_with("VmFlags:") && line.split(' ').any(|own| own == flag) {
+            sum += bytes;
+        }
+    }
+    sum as usize
+}
+
+/// Goal: without overcommit, scattered free pages return to the kernel and add no mappings, also in a restart. Above
+/// `vm.max_map_count`, the member aborted. The heap still requests huge pages.
+#[test]
+#[ignore = "needs root; tools/test root runs it"]
+fn each_hole_took_a_mapping_without_overcommit() {
+    let check_mappings = |group: &Group| {
+        let maps = read_to_string(process_file(group, "maps")).expect("it runs");
+        let count = maps.lines().count();
+        println!("{count} mappings");
+        assert!(count < 1_000);
+    };
+    let mut group = start(&[&WITHOUT_OVERCOMMIT], &[]);
+    fill(&group);
+    let marked_mib = flagged_bytes(&group, "hg", "Rss:") / MIB;
+    check_release(&group, 5, resident_bytes);
+    check_mappings(&group);
+    let enabled = read_to_string("/sys/kernel/mm/transparent_hugepage/enabled");
+    if enabled.is_ok_and(|modes| modes.contains("[madvise]")) {
+        assert!(marked_mib >= DATA_MIB, "{marked_mib} MiB");
+    }
+    group.kill(0);
+    group.start_missing();
+    let other = block_on(async { get(&group.client(0).await, "other").await });
+    assert!(other.expect("a read").is_some());
+    check_mappings(&group);
+}
