@@ -11,7 +11,13 @@ pub(crate) fn memory_bytes(root: &Path) -> Option<u64> {
     let groups = read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
     let read = |path| read_to_string(root.join("sys/fs/cgroup").join(path)).ok();
     let limits = Vec::from_iter(groups.lines().flat_map(limit_files).filter_map(read));
-    config::memory_limit(meminfo.as_deref(), limits.iter().map(String::as_str))
+    let limit = config::memory_limit(meminfo.as_deref(), limits.iter().map(String::as_str));
+    // Without overcommit, allocations fail at the commit limit, which by default is half of the memory.
+    let mode = read_to_string(root.join("proc/sys/vm/overcommit_memory")).unwrap_or_default();
+    let commit_limit = meminfo
+        .filter(|_| mode.trim() == "2")
+        .and_then(|text| config::meminfo_bytes(&text, "CommitLimit:"));
+    limit.into_iter().chain(commit_limit).min()
 }
 
 /// Returns the files for one line of `/proc/self/cgroup` (`id:controllers:path`), from the group up to the root. In a

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use kontiki_node::config::meminfo_bytes;
+
 use super::finding::{Finding, Verdict};
 use super::machine::Machine;
 
@@ -16,7 +18,7 @@ const CPUS: &str = "/sys/devices/system/cpu";
 
 type Check = fn(&'static str, &Machine) -> Option<Finding>;
 
-const CHECKS: [(&str, Check); 9] = [
+const CHECKS: [(&str, Check); 10] = [
     ("kernel", kernel),
     ("limits", limits),
     ("CPU governor", governor),
@@ -25,6 +27,7 @@ const CHECKS: [(&str, Check); 9] = [
     ("IRQ affinity", interrupts),
     ("huge pages", huge_pages),
     ("swap", swap),
+    ("overcommit", overcommit),
     ("clock", clock),
 ];
 
@@ -178,6 +181,23 @@ fn swap(topic: &'static str, machine: &Machine) -> Option<Finding> {
         has_swap,
         "swapoff --all, or start the member with --memory-mlock",
     ))
+}
+
+/// Other programs, such as PostgreSQL, may rely on mode 2, so `--fix` leaves it.
+fn overcommit(topic: &'static str, machine: &Machine) -> Option<Finding> {
+    let mode = machine.read("/proc/sys/vm/overcommit_memory")?;
+    if mode != "2" {
+        return Some(Finding::good(topic, format!("vm.overcommit_memory={mode}")));
+    }
+    let meminfo = machine.read("/proc/meminfo")?;
+    let mib = |label| meminfo_bytes(&meminfo, label).map(|bytes| bytes >> 20);
+    let (limit, used) = (mib("CommitLimit:")?, mib("Committed_AS:")?);
+    let text = format!(
+        "vm.overcommit_memory=2: a member aborts when all programs have reserved {limit} MiB; {} MiB are left",
+        limit.saturating_sub(used)
+    );
+    let remedy = "sysctl -w vm.overcommit_memory=0, or keep --memory-budget-bytes below half of what is left";
+    Some(Finding::good(topic, text).warn_if(true, remedy))
 }
 
 /// The kernel leaves the TSC when it is unstable, so `--fix` does not switch back.

@@ -16,6 +16,8 @@ proc/sys/kernel/numa_balancing=0
 proc/self/limits=Max open files  1024  524288  files
 proc/self/mountinfo=1 0 0:1 / / rw - tmpfs none rw|2 1 253:0 / /my\\040data rw shared:1 - xfs /dev/dm-0 rw|3 1 0:2 / /my ro - nfs x ro
 proc/swaps=Filename
+proc/sys/vm/overcommit_memory=0
+proc/meminfo=CommitLimit: 4096 kB|Committed_AS: 1024 kB
 proc/irq/1/effective_affinity_list=0
 proc/irq/2/effective_affinity_list=0
 proc/irq/3/effective_affinity_list=0
@@ -115,6 +117,7 @@ fn other_faults_stay() {
     check("limits", "Max open files 64 4096", "limits", Warning);
     check("4/effective_affinity_list", "0", "IRQ affinity", Warning);
     check("swaps", "Filename|/swap", "swap", Warning);
+    check("overcommit_memory", "2", "overcommit", Warning);
     check("current_clocksource", "hpet", "clock", Warning);
     check("rotational", "1", "disk", Warning);
     check("write_cache", "write back", "disk cache", Warning);

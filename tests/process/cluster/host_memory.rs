@@ -9,7 +9,7 @@ use kontiki::config::meminfo_bytes;
 use kontiki_harness::client::block_on;
 use kontiki_harness::messages::*;
 
-use super::group::{Group, get, put, wait_for};
+use super::group::{Group, get, program, put, wait_for};
 use super::readers::memory;
 
 const MIB: usize = 1 << 20;
@@ -124,4 +124,23 @@ fn each_hole_took_a_mapping_without_overcommit() {
     let other = block_on(async { get(&group.client(0).await, "other").await });
     assert!(other.expect("a read").is_some());
     check_mappings(&group);
+}
+
+/// Goal: without overcommit, the default budget fits the commit limit, and `kontiki preflight` names the setting.
+#[test]
+#[ignore = "needs root; tools/test root runs it"]
+fn commit_limit_is_respected_and_named() {
+    let group = start(&[&WITHOUT_OVERCOMMIT], &[]);
+    let meminfo = read_to_string("/proc/meminfo").expect("readable");
+    let limit = meminfo_bytes(&meminfo, "CommitLimit:").expect("a limit");
+    assert!(group.metric(0, "kontiki_memory_budget_bytes") < limit as f64 * 0.75);
+    let output = std::process::Command::new(WITHOUT_OVERCOMMIT[0])
+        .args(&WITHOUT_OVERCOMMIT[1..])
+        .arg(program())
+        .args(["preflight", "--seconds=0", "--data-dir"])
+        .arg(group.home())
+        .output();
+    let report = String::from_utf8(output.expect("it runs").stdout).expect("text");
+    let warning = "WARN  overcommit     vm.overcommit_memory=2";
+    assert!(report.contains(warning), "{report}");
 }
