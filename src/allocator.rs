@@ -8,6 +8,7 @@
 use std::ffi::{c_uint, c_void};
 use std::sync::LazyLock;
 
+use rustix::mm::{Advice, madvise};
 use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
 use tikv_jemalloc_ctl::{Access, AsName, arenas, raw};
 use tikv_jemalloc_sys::extent_hooks_t;
@@ -43,6 +44,7 @@ static HOOKS: LazyLock<extent_hooks_t> = LazyLock::new(|| extent_hooks_t {
     // Under `vm.overcommit_memory=2`, the default replaces each run of free pages by a mapping of its own. A fragmented
     // heap then exceeds `vm.max_map_count`, and the next allocation fails.
     decommit: None,
+    purge_lazy: Some(purge_locked),
     ..**DEFAULT_HOOKS
 });
 
@@ -95,4 +97,18 @@ unsafe extern "C" fn map(
         *commit = true;
         default(hooks, address, size, alignment, zero, commit, arena)
     }
+}
+
+/// Returns free pages of a member with `--memory-mlock` to the kernel. Returns `true` on failure.
+unsafe extern "C" fn purge_locked(
+    _hooks: *mut extent_hooks_t,
+    address: *mut c_void,
+    _size: usize,
+    offset: usize,
+    length: usize,
+    _arena: c_uint,
+) -> bool {
+    let advice = Advice::LinuxDontneedLocked;
+    // SAFETY: jemalloc names mapped pages that hold no allocation, and assumes nothing about their later content.
+    unsafe { madvise(address.byte_add(offset), length, advice) }.is_err()
 }

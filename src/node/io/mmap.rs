@@ -121,6 +121,13 @@ pub fn dirtied_bytes() -> u64 {
     usage.ru_oublock as u64 * 512
 }
 
+/// Returns whether the kernel knows the advice with which the allocator releases locked pages.
+pub(crate) fn can_release_locked_pages() -> bool {
+    let advice = rustix::mm::Advice::LinuxDontneedLocked;
+    // SAFETY: the range is empty, so the kernel only checks the advice.
+    unsafe { rustix::mm::madvise(std::ptr::null_mut(), 0, advice) }.is_ok()
+}
+
 /// Copies `size` bytes at `offset` of `file` out of a mapping, fewer where the file ends.
 ///
 /// # Errors

@@ -40,7 +40,7 @@ pub fn check() -> Result<Limits, PreflightError> {
     }
 }
 
-/// Locks all memory that this process has and will have.
+/// Locks each page of this process from its first use on. Locking unused pages would make all reserved memory resident.
 ///
 /// # Errors
 /// The text names the remedy. Under a limit, later requests for memory would fail, so nothing is locked.
@@ -63,7 +63,8 @@ pub fn lock_memory(limits: &Limits) -> Result<(), String> {
             bytes >> 10
         )));
     }
-    mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE).map_err(|error| refused(&error))
+    mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT)
+        .map_err(|error| refused(&error))
 }
 
 /// Raises the soft limit to the hard one. Returns the limit in force.

@@ -55,7 +55,7 @@ use crate::io::preflight::{self, PreflightError};
 use crate::io::signals::{self, Signal};
 use crate::io::stats::CoreStats;
 use crate::io::systemd::Systemd;
-use crate::io::{background, fatal, heap};
+use crate::io::{background, fatal, heap, mmap};
 use crate::logging::audit::{AuditError, AuditThread};
 use crate::offline::{force, import};
 use crate::rpc::{EdgeConfig, Loads, Metrics, Offer, client};
@@ -299,10 +299,15 @@ fn prepare_process(config: &Config) -> Result<preflight::Limits, ServerError> {
     fatal::install_panic_hook();
     let process = preflight::check()?;
     backend::choose(config.placement.io_backend)?;
-    if config.flags.is_on("memory-mlock")
-        && let Err(refused) = preflight::lock_memory(&process)
-    {
-        tracing::warn!("--memory-mlock has no effect: {refused}");
+    if config.flags.is_on("memory-mlock") {
+        match preflight::lock_memory(&process) {
+            Err(refused) => tracing::warn!("--memory-mlock has no effect: {refused}"),
+            Ok(()) if mmap::can_release_locked_pages() => {}
+            Ok(()) => tracing::warn!(
+                "memory is locked, but this kernel cannot release locked pages, so the member keeps its peak memory; \
+                 use Linux 5.18 or newer, or omit --memory-mlock"
+            ),
+        }
     }
     background::remember_cpus();
     Ok(process)
@@ -328,7 +333,7 @@ fn open_directory(config: &Config) -> Result<DataDirectory, ServerError> {
 fn write_mode(config: &Config, log_directory: &Path) -> WriteMode {
     match config.placement.wal_write {
         Some(mode) => mode,
-        // Each mapped segment would be locked as a whole.
+        // The pages of each mapped segment would stay locked.
         None if config.flags.is_on("memory-mlock") => WriteMode::Written,
         None => WriteMode::best_for(log_directory),
     }
