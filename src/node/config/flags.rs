@@ -335,7 +335,7 @@ pub const FLAGS: &[Flag] = &[
     no_meaning("corrupt-check-time", Duration, "0", Maintenance, ALWAYS_COMPARED),
     no_meaning("compact-hash-check-time", Duration, "1m", Maintenance, ALWAYS_COMPARED),
     no_meaning("downgrade-check-time", Duration, "5s", Maintenance, NO_VERSIONS),
-    works("memory-mlock", Bool, "false", Maintenance, "Lock all memory of the member, so that it is never swapped out."),
+    works("memory-mlock", Bool, "false", Maintenance, "Lock the memory in use, so that it is never swapped out; needs an infinite RLIMIT_MEMLOCK or CAP_IPC_LOCK."),
     no_meaning("unsafe-no-fsync", Bool, "false", Maintenance, "every acknowledged write is always synced; for fast tests, put --data-dir on tmpfs"),
     Flag {
         name: "feature-gates", kind: Text, default: "", support: Support::Gates, group: Maintenance,

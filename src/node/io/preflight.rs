@@ -1,7 +1,5 @@
 //! Limits of this process, before the first executor starts. Runs once, on the main thread.
 
-use std::fmt;
-
 use rustix::mm::{MlockAllFlags, mlockall};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -11,8 +9,6 @@ const DESCRIPTORS_MIN: u64 = 256;
 /// Limits in force after they were raised.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Bytes that may be locked in memory; `None`: no limit.
-    pub memlock_bytes: Option<u64>,
     /// Descriptors that may be open; `None`: no limit.
     pub descriptors: Option<u64>,
 }
@@ -30,8 +26,8 @@ pub struct PreflightError(u64);
 /// # Errors
 /// [`PreflightError`]: print it and exit.
 pub fn check() -> Result<Limits, PreflightError> {
+    raise(Resource::Memlock);
     let limits = Limits {
-        memlock_bytes: raise(Resource::Memlock),
         descriptors: raise(Resource::Nofile),
     };
     match limits.descriptors {
@@ -44,27 +40,27 @@ pub fn check() -> Result<Limits, PreflightError> {
 ///
 /// # Errors
 /// The text names the remedy. Under a limit, later requests for memory would fail, so nothing is locked.
-pub fn lock_memory(limits: &Limits) -> Result<(), String> {
-    let refused = |reason: &dyn fmt::Display| {
+pub fn lock_memory() -> Result<(), String> {
+    let lock = || mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT);
+    let limit = getrlimit(Resource::Memlock);
+    let set_limit = |current, maximum| setrlimit(Resource::Memlock, Rlimit { current, maximum });
+    let outcome = match limit.current {
+        // `CAP_SYS_RESOURCE` may remove the limit.
+        Some(bytes) if set_limit(None, None).is_err() => {
+            // Under a limit of zero, the kernel locks only if `CAP_IPC_LOCK` lifts the limit. In a user namespace, a
+            // process may have that capability without this effect.
+            let locked = set_limit(Some(0), limit.maximum).and_then(|()| lock());
+            let _ = set_limit(limit.current, limit.maximum);
+            locked.map_err(|_| format!("this process may lock only {} KiB of memory", bytes >> 10))
+        }
+        _ => lock().map_err(|error| error.to_string()),
+    };
+    outcome.map_err(|reason| {
         format!(
-            "{reason}; LimitMEMLOCK=infinity (systemd) or --ulimit memlock=-1 (containers) allows it"
+            "{reason}; LimitMEMLOCK=infinity (systemd), --ulimit memlock=-1 (containers) or, outside user namespaces, \
+             the capability IPC_LOCK allows it"
         )
-    };
-    let unlimited = Rlimit {
-        current: None,
-        maximum: None,
-    };
-    if let Some(bytes) = limits.memlock_bytes
-        // Root may raise it.
-        && setrlimit(Resource::Memlock, unlimited).is_err()
-    {
-        return Err(refused(&format_args!(
-            "this process may lock only {} KiB of memory",
-            bytes >> 10
-        )));
-    }
-    mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT)
-        .map_err(|error| refused(&error))
+    })
 }
 
 /// Raises the soft limit to the hard one. Returns the limit in force.

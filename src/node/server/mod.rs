@@ -300,7 +300,7 @@ fn prepare_process(config: &Config) -> Result<preflight::Limits, ServerError> {
     let process = preflight::check()?;
     backend::choose(config.placement.io_backend)?;
     if config.flags.is_on("memory-mlock") {
-        match preflight::lock_memory(&process) {
+        match preflight::lock_memory() {
             Err(refused) => tracing::warn!("--memory-mlock has no effect: {refused}"),
             Ok(()) if mmap::can_release_locked_pages() => {}
             Ok(()) => tracing::warn!(

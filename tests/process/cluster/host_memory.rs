@@ -8,8 +8,9 @@ use std::fs::read_to_string;
 use kontiki::config::meminfo_bytes;
 use kontiki_harness::client::block_on;
 use kontiki_harness::messages::*;
+use kontiki_harness::sandbox::refuse_argument;
 
-use super::group::{Group, get, program, put, wait_for};
+use super::group::{Group, get, program, put, wait_for, wait_for_text};
 use super::readers::memory;
 
 const MIB: usize = 1 << 20;
@@ -27,6 +28,10 @@ const WITHOUT_OVERCOMMIT: [&str; 6] = [
     "-ec",
     r#"mode=$(mktemp); echo 2 >"$mode"; mount --bind "$mode" /proc/sys/vm/overcommit_memory; rm "$mode"; exec "$0" "$@""#,
 ];
+/// Launcher that sets a finite limit on locked memory: 4 GiB if it may, so that a starting member fits.
+const WITH_LIMIT: [&str; 3] = ["sh", "-c", r#"ulimit -l 4194304; exec "$0" "$@""#];
+/// Launcher that leaves only `CAP_IPC_LOCK`, so that the member cannot raise its limit.
+const AS_IN_A_POD: [&str; 2] = ["setpriv", "--bounding-set=-all,+ipc_lock"];
 
 fn start(launchers: &[&[&str]], flags: &[&str]) -> Group {
     let mut group = Group::prepare_on_disk("host-memory", 1, flags);
@@ -143,4 +148,53 @@ fn commit_limit_is_respected_and_named() {
     let report = String::from_utf8(output.expect("it runs").stdout).expect("text");
     let warning = "WARN  overcommit     vm.overcommit_memory=2";
     assert!(report.contains(warning), "{report}");
+}
+
+/// Goal: `CAP_IPC_LOCK` suffices to lock the data. Neither unused nor freed memory is resident.
+#[test]
+#[ignore = "needs root; tools/test root runs it"]
+fn locked_memory_stayed_resident() {
+    let group = start(&[&WITH_LIMIT, &AS_IN_A_POD], &["--memory-mlock"]);
+    let empty_mib = resident_bytes(&group) / MIB;
+    assert!(empty_mib < 50, "{empty_mib} MiB without data");
+    fill(&group);
+    let locked_mib = flagged_bytes(&group, "lo", "Rss:") / MIB;
+    assert!(locked_mib >= DATA_MIB, "{locked_mib} MiB are locked");
+    check_release(&group, 10, resident_bytes);
+    assert!(!group.log(0).contains("--memory-mlock"));
+}
+
+/// Goal: under a finite limit nothing is locked, because later allocations would fail. A capability in a user namespace
+/// does not lift the limit.
+#[test]
+#[ignore = "needs root; tools/test root runs it"]
+fn finite_limit_locks_nothing() {
+    for launcher in [
+        ["setpriv", "--bounding-set=-all"],
+        ["unshare", "--map-root-user"],
+    ] {
+        let group = start(&[&WITH_LIMIT, &launcher], &["--memory-mlock"]);
+        let warning = "--memory-mlock has no effect: this process may lock only";
+        wait_for_text(&group.options[0].log, warning);
+        assert_eq!(memory(&group, 0, "VmLck"), 0);
+        let limits = read_to_string(process_file(&group, "limits")).expect("it runs");
+        let (_, columns) = limits.split_once("Max locked memory").expect("a limit");
+        let mut columns = columns.split_whitespace();
+        assert_eq!(columns.next(), columns.next(), "the soft limit is restored");
+    }
+}
+
+/// Goal: on a kernel that cannot release locked pages, the member locks its memory, and warns.
+#[test]
+#[ignore = "needs root; tools/test root runs it"]
+fn older_kernel_locks_and_warns() {
+    let test = || {
+        let advice = (2, libc::MADV_DONTNEED_LOCKED as u64);
+        refuse_argument(libc::SYS_madvise, advice, libc::EINVAL).expect("a filter");
+        let group = start(&[&WITH_LIMIT, &AS_IN_A_POD], &["--memory-mlock"]);
+        wait_for_text(&group.options[0].log, "cannot release locked pages");
+        assert!(memory(&group, 0, "VmLck") > 0);
+    };
+    // The filter ends with its thread.
+    std::thread::spawn(test).join().expect("it passes");
 }
