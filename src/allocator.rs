@@ -44,6 +44,7 @@ static HOOKS: LazyLock<extent_hooks_t> = LazyLock::new(|| extent_hooks_t {
     // Under `vm.overcommit_memory=2`, the default replaces each run of free pages by a mapping of its own. A fragmented
     // heap then exceeds `vm.max_map_count`, and the next allocation fails.
     decommit: None,
+    purge_forced: Some(purge),
     purge_lazy: Some(purge_locked),
     ..**DEFAULT_HOOKS
 });
@@ -96,6 +97,24 @@ unsafe extern "C" fn map(
     unsafe {
         *commit = true;
         default(hooks, address, size, alignment, zero, commit, arena)
+    }
+}
+
+/// Returns free pages to the kernel. Returns `true` on failure; jemalloc then calls [`purge_locked`].
+unsafe extern "C" fn purge(
+    hooks: *mut extent_hooks_t,
+    address: *mut c_void,
+    size: usize,
+    offset: usize,
+    length: usize,
+    arena: c_uint,
+) -> bool {
+    // SAFETY: the arguments are jemalloc's, and name mapped pages that hold no allocation.
+    unsafe {
+        // Splits the huge pages that are partly in use. Otherwise they stay allocated until the kernel is short of memory.
+        let _ = madvise(address.byte_add(offset), length, Advice::LinuxCold);
+        let default = DEFAULT_HOOKS.purge_forced;
+        default.is_none_or(|purge| purge(hooks, address, size, offset, length, arena))
     }
 }
 

@@ -2,8 +2,10 @@
 //!
 //! Only the member sees a changed setting. The tests print their figures.
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
-use std::fs::read_to_string;
+use std::fs::{File, read_to_string};
+use std::os::unix::fs::FileExt;
 
 use kontiki::config::meminfo_bytes;
 use kontiki_harness::client::block_on;
@@ -104,6 +106,42 @@ fn flagged_bytes(group: &Group, flag: &str, field: &str) -> usize {
     sum as usize
 }
 
+/// Returns the member's anonymous memory, with the unmapped parts of its huge pages. The kernel's `pagemap.rst` has the bits.
+fn physical_bytes(group: &Group) -> usize {
+    const PRESENT: u64 = 1 << 63;
+    const OF_FILE: u64 = 1 << 61;
+    const FRAME: u64 = (1 << 55) - 1;
+    const COMPOUND_TAIL: u64 = 1 << 16;
+    let words = |file: &File, first: u64, count: u64| {
+        let mut bytes = vec![0; count as usize * 8];
+        let size = file.read_at(&mut bytes, first * 8).expect("readable");
+        let (words, _) = bytes[..size].as_chunks::<8>();
+        Vec::from_iter(words.iter().copied().map(u64::from_ne_bytes))
+    };
+    let [pagemap, flags] = [&process_file(group, "pagemap"), "/proc/kpageflags"]
+        .map(|path| File::open(path).expect(path));
+    let page_bytes = rustix::param::page_size() as u64;
+    let mut frames = Vec::new();
+    let maps = read_to_string(process_file(group, "maps")).expect("it runs");
+    for line in maps.lines().filter(|line| line.contains(" rw-p ")) {
+        let mut bounds = line.split(['-', ' ']);
+        let mut page = || u64::from_str_radix(bounds.next().expect(line), 16).expect(line);
+        let (first, end) = (page() / page_bytes, page() / page_bytes);
+        let mut entries = words(&pagemap, first, end - first);
+        entries.retain(|entry| entry & (PRESENT | OF_FILE) == PRESENT);
+        frames.extend(entries.iter().map(|entry| entry & FRAME));
+    }
+    // A huge page replaces one page of a page table.
+    let per_huge = page_bytes / 8;
+    let mut huge = BTreeSet::from_iter(frames.iter().map(|frame| frame / per_huge));
+    huge.retain(|block| {
+        let tails = words(&flags, block * per_huge + 1, per_huge - 1);
+        tails.iter().all(|tail| tail & COMPOUND_TAIL != 0)
+    });
+    frames.retain(|frame| !huge.contains(&(frame / per_huge)));
+    (frames.len() + huge.len() * per_huge as usize) * page_bytes as usize
+}
+
 /// Goal: without overcommit, scattered free pages return to the kernel and add no mappings, also in a restart. Above
 /// `vm.max_map_count`, the member aborted. The heap still requests huge pages.
 #[test]
@@ -197,4 +235,19 @@ fn older_kernel_locks_and_warns() {
     };
     // The filter ends with its thread.
     std::thread::spawn(test).join().expect("it passes");
+}
+
+/// Goal: the free parts of huge pages return to the kernel, and do not merely leave the resident memory.
+#[test]
+#[ignore = "needs root; tools/test root runs it"]
+fn survivors_pinned_huge_pages() {
+    let group = start(&[], &[]);
+    fill(&group);
+    let huge_mib = flagged_bytes(&group, "wr", "AnonHugePages:") / MIB;
+    let modes = read_to_string("/sys/kernel/mm/transparent_hugepage/enabled");
+    if modes.is_ok_and(|modes| !modes.contains("[never]")) {
+        assert!(huge_mib > 0, "the kernel has given the member no huge page");
+    }
+    println!("{huge_mib} MiB in huge pages");
+    check_release(&group, 9, physical_bytes);
 }
