@@ -1,6 +1,7 @@
 //! Data directories of released versions, ended with SIGKILL: this version opens them, whole.
 //!
-//! An archive is named for the commit that wrote it. A new one comes with each release whose format differs.
+//! An archive is named for the commit that wrote it. A new one comes with each release whose format differs. No test
+//! may depend on the age of an archive: a continuous backup gets an explicit `--retention`.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -102,6 +103,14 @@ fn listed(group: &Group, member: usize, words: &str) -> usize {
     let words = format!("--user=root:rootpw get --prefix --keys-only {words}");
     let keys = group.ctl(member, &words).expect("a list");
     keys.lines().filter(|line| !line.is_empty()).count()
+}
+
+/// Returns the remaining time of a lease with a TTL of 600 seconds.
+fn lease_seconds(group: &Group, id: &str) -> u32 {
+    let lease = run_as_root(group, 0, &format!("ctl lease timetolive {id}"));
+    let (_, left) = lease.split_once("TTL(600s), remaining(").expect(&lease);
+    let seconds = left.trim_end().trim_end_matches("s)");
+    seconds.parse().expect(&lease)
 }
 
 /// Returns the number of nodes in the v2 trees of the archives of b7585e21.
@@ -313,17 +322,9 @@ fn three_members_of_8bc1c361() {
     assert!(compacted.is_err_and(|text| text.contains("has been compacted")));
     let users = group.ctl(0, "--user=root:rootpw user list");
     assert_eq!(users.as_deref(), Ok("app\nlate\nroot\n"));
-    let lease = group
-        .ctl(0, "--user=root:rootpw lease timetolive 1388")
-        .expect("a lease");
-    let (_, left) = lease.split_once("TTL(600s), remaining(").expect(&lease);
-    let left_seconds: u32 = left
-        .trim_end()
-        .trim_end_matches("s)")
-        .parse()
-        .expect(&lease);
+    let left_seconds = lease_seconds(&group, "1388");
     // The checkpoint has about 535 seconds, and a new leader adds a few for its election.
-    assert!(left_seconds <= 550, "{lease}");
+    assert!(left_seconds <= 550, "{left_seconds}");
     check_users_and_leases(&group);
 }
 
@@ -506,5 +507,57 @@ fn deployment_of_b8375633() {
             "k\nrestored\n",
             "{name}"
         );
+    }
+}
+
+/// Goal: three members of 0.3.0 have the same keys and hash. The countdowns in their logs and checkpoints neither shorten
+/// nor extend a lease.
+#[test]
+fn three_members_of_fe540ff2() {
+    let members = [
+        ("a", "three/a", 31_101),
+        ("b", "three/b", 31_111),
+        ("c", "three/c", 31_121),
+    ];
+    let group = start("fe540ff2-three.tar.xz", &members, &[]);
+    for id in ["1388", "1389"] {
+        let left_seconds = lease_seconds(&group, id);
+        // A countdown begins at twice the TTL. The lower bound leaves room for the time limits of the start and the call.
+        assert!((400..=620).contains(&left_seconds), "{id}: {left_seconds}");
+    }
+    for member in 0..3 {
+        assert_eq!(listed(&group, member, "/app/"), 49, "{member}");
+        let hash = run_as_root(&group, member, "ctl endpoint hashkv --rev=61");
+        assert!(hash.ends_with(", 1714250220, 61\n"), "{hash}");
+    }
+    let compacted = group.ctl(0, "--user=root:rootpw get /app/ --rev=29");
+    assert!(compacted.is_err_and(|text| text.contains("has been compacted")));
+    check_users_and_leases(&group);
+}
+
+/// Goal: the checkpoints of 0.3.0 with countdowns are read. The logs are complete, so a start would succeed without them.
+#[test]
+fn checkpoints_of_fe540ff2() {
+    let group = unpack("fe540ff2-three.tar.xz", 1, &[]);
+    for name in ["b", "c"] {
+        let report = run(&group, &format!("verify --data-dir=three/{name}")).expect(name);
+        let checkpoint = "revision 49, compacted up to 30, 4976 bytes";
+        assert!(report.contains(checkpoint), "{report}");
+    }
+}
+
+/// Goal: the inventory, the CA, the data with its separate log, and the unconfirmed snapshot of a deployment of 0.3.0 are
+/// read. The keys of this archive protect nothing. `TestReleasedHostLayout` puts its other files on hosts.
+#[test]
+fn deployment_of_fe540ff2() {
+    let group = unpack("fe540ff2-deploy.tar.xz", 1, &[]);
+    run(&group, "deploy deploy/inventory.yaml --issue=bob").expect("a certificate");
+    let data = "--data-dir=deploy/a/var/lib/kontiki/data";
+    let log = "--wal-dir=deploy/log-disk/kontiki/log-20270104T043236Z-cYaV";
+    run(&group, &format!("backup saved {data} {log}")).expect("a backup");
+    let unconfirmed = "deploy/a/var/lib/kontiki-backups/unconfirmed-871a89b45922e8ba.db";
+    for name in ["saved", unconfirmed] {
+        let value = restore_saved(&group, name, &[]).ctl(0, "get k");
+        assert_eq!(value.as_deref(), Ok("k\nrestored\n"), "{name}");
     }
 }

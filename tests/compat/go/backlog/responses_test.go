@@ -16,7 +16,6 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"kontiki/tests/member"
@@ -73,7 +72,7 @@ func TestLargeResponsesAtLaggingFollower(t *testing.T) {
 	c.checkNone(transactAcrossHandOver(c, disks[follower]))
 }
 
-// Goal: the same follower keeps running among members of the last release. Such a leader may drop large responses.
+// Goal: the same follower serves them among members of the last release.
 func TestLargeResponsesOfReleasedLeader(t *testing.T) {
 	released := member.Subject(t)
 	if released.Binary = os.Getenv("KONTIKI_RELEASED_BIN"); released.Binary == "" {
@@ -85,8 +84,7 @@ func TestLargeResponsesOfReleasedLeader(t *testing.T) {
 	upgraded.Kind = member.Subject(t)
 	upgraded.Restart(t)
 	c.check(c.clients[follower].Get(c.ctx, "key"))
-	failures := transactAcrossHandOver(c, disks[follower])
-	c.checkNone(slices.DeleteFunc(failures, func(err error) bool { return errors.Is(err, rpctypes.ErrTimeout) }))
+	c.checkNone(transactAcrossHandOver(c, disks[follower]))
 }
 
 // transactAcrossHandOver moves the leader while failing transactions wait at a follower whose syncs hang.

@@ -117,6 +117,16 @@ fn comparisons_and_sweep_of_b8375633() {
     assert!(sweep.contains(advice), "{sweep}");
 }
 
+/// Goal: the results of `put` and of `mixed --against`, as fe540ff2 wrote them, give the same causes and figures.
+#[test]
+fn causes_and_comparison_of_fe540ff2() {
+    let report = printed(["report", "--verbose", "paused.json"]);
+    assert!(has_line(&report, &["429", "1.48", "pause"]), "{report}");
+    assert!(has_line(&report, &["hypervisor", "3.98"]), "{report}");
+    let report = printed(["report", "--verbose", "mixed-against.json"]);
+    assert!(has_line(&report, &["put:", "4.12", "1.08"]), "{report}");
+}
+
 /// Goal: the runs of two programs never become one result.
 #[test]
 fn merge_needs_one_target() {

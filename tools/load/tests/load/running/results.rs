@@ -208,6 +208,19 @@ fn relative_bounds_and_settings() {
     }
 }
 
+/// Goal: a result of fe540ff2 serves as the baseline of a relative bound, and its members' settings are compared.
+#[test]
+fn baseline_of_fe540ff2() {
+    let cluster = Cluster::start(1);
+    let saved = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/results/paused.json");
+    let line = format!("put --rate 200 --total 10 --verbose --baseline {saved} --require");
+    let (_, text) = cluster.measure(&format!("{line} p99<1e6x"));
+    let timeouts = ["--election-timeout", "1000", "2000"];
+    assert!(has_line(&text, &timeouts), "{text}");
+    let text = exits(1, &mut cluster.load(&format!("{line} p99<1e-6x")));
+    contains(&text, "p99<1e-6x is not met: put has ");
+}
+
 /// Goal: while the source of a migration serves the requests, a result has neither the name nor the metrics of the copy.
 #[test]
 fn copy_of_a_migration() {
