@@ -1,6 +1,6 @@
 //go:build root
 
-// Package backlog tests requests that queue behind slow disks, narrow links and large messages. It needs root.
+// Package backlog tests requests that queue behind slow disks, large messages, and narrow, stalled or cut links. It needs root.
 //
 // A sleep in these tests is a part of the input, such as the length of a fault.
 package backlog
@@ -33,7 +33,7 @@ const testTimeout = 3 * time.Minute
 
 func TestMain(m *testing.M) { member.RunIsolated(m) }
 
-// cluster has three members, and a client that is pinned to each.
+// cluster has a client that is pinned to each of its members.
 type cluster struct {
 	t       *testing.T
 	ctx     context.Context
@@ -43,7 +43,11 @@ type cluster struct {
 }
 
 func start(t *testing.T, kind member.Kind, options member.Options) cluster {
-	c := cluster{t: t, members: member.ClusterOf(t, kind, memberCount, options)}
+	return startMembers(t, kind, memberCount, options)
+}
+
+func startMembers(t *testing.T, kind member.Kind, count int, options member.Options) cluster {
+	c := cluster{t: t, members: member.ClusterOf(t, kind, count, options)}
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	c.ctx = ctx
 	t.Cleanup(func() {
