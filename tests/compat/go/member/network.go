@@ -31,13 +31,20 @@ type Network struct {
 type partition struct {
 	member *Member
 	healed <-chan struct{}
-	// affected caches for each connection whether it belongs to the member.
-	affected sync.Map
+	// maySend exempts the bytes from the member.
+	maySend bool
+	// dialed caches for each connection whether the member has opened it.
+	dialed sync.Map
 }
 
 // Isolate holds back all bytes between a member and its peers until ctx ends. No connection is closed.
 func (n *Network) Isolate(ctx context.Context, m *Member) {
 	n.partition.Store(&partition{member: m, healed: ctx.Done()})
+}
+
+// HoldInbound holds back only the bytes towards a member, until ctx ends.
+func (n *Network) HoldInbound(ctx context.Context, m *Member) {
+	n.partition.Store(&partition{member: m, healed: ctx.Done(), maySend: true})
 }
 
 // Relay returns the value for Options.Relay.
@@ -57,9 +64,8 @@ func (n *Network) Relay(t testing.TB) func(peerURL string) string {
 					_ = near.Close()
 					continue
 				}
-				awaitLink := func() { n.awaitLink(near, peerURL) }
-				go n.forward(near, far, awaitLink)
-				go n.forward(far, near, awaitLink)
+				go n.forward(near, far, func() { n.awaitLink(near, peerURL, false) })
+				go n.forward(far, near, func() { n.awaitLink(near, peerURL, true) })
 			}
 		}()
 		return "http://" + listener.Addr().String()
@@ -93,18 +99,23 @@ func (n *Network) forward(from, to net.Conn, awaitLink func()) {
 	}
 }
 
-// awaitLink blocks while either end of a relayed connection is isolated.
-func (n *Network) awaitLink(accepted net.Conn, peerURL string) {
+// awaitLink blocks while one direction of a relayed connection is held back.
+func (n *Network) awaitLink(accepted net.Conn, peerURL string, towardsDialer bool) {
 	p := n.partition.Load()
 	if p == nil {
 		return
 	}
-	affected, known := p.affected.Load(accepted)
+	listens := p.member.PeerURL == peerURL
+	dialed, known := p.dialed.Load(accepted)
 	if !known {
-		affected = p.member.PeerURL == peerURL || p.member.hasDialed(accepted)
-		p.affected.Store(accepted, affected)
+		dialed = !listens && p.member.hasDialed(accepted)
+		p.dialed.Store(accepted, dialed)
 	}
-	if affected.(bool) {
+	receives, sends := listens, dialed.(bool)
+	if towardsDialer {
+		receives, sends = sends, receives
+	}
+	if receives || sends && !p.maySend {
 		<-p.healed
 	}
 }
