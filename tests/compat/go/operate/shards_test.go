@@ -1,16 +1,19 @@
 package operate
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
@@ -193,6 +196,53 @@ func TestShardsMoveToAnotherMember(t *testing.T) {
 	})
 	hasEverywhere(t, second, "v")
 	putEverywhere(t, second, "w")
+}
+
+// TestShardsKeepAMajority: with one of five voters dead, the last of three concurrent removals is rejected, and has no later effect.
+func TestShardsKeepAMajority(t *testing.T) {
+	t.Parallel()
+	members := member.ClusterOf(t, member.Subject(t), 5, sharded)
+	leader := awaitLeader(t, members)
+	followers := slices.DeleteFunc(members, func(m *member.Member) bool { return m == leader })
+	client, ctx := connect(t, leader)
+	var ids []uint64
+	for _, m := range followers[1:] {
+		ids = append(ids, member.Must(client.Status(ctx, m.Address)).Header.MemberId)
+	}
+	// Shows that all shards serve, and lets several election timeouts pass.
+	outlastLease := func() {
+		putEverywhere(t, leader, "v")
+		session := member.Must(concurrency.NewSession(client, concurrency.WithTTL(5)))
+		putEverywhere(t, leader, "v", clientv3.WithLease(session.Lease()))
+		session.Orphan()
+		for _, key := range shardKeys {
+			member.Await(t, func() error {
+				if got, err := client.Get(ctx, key); err != nil || got.Count > 0 {
+					return fmt.Errorf("%s does not expire: %v", key, err)
+				}
+				return nil
+			})
+		}
+	}
+	followers[0].Kill(t)
+	outlastLease()
+
+	results := make([]error, len(ids))
+	var removals sync.WaitGroup
+	for number, id := range ids {
+		removals.Go(func() { _, results[number] = client.MemberRemove(ctx, id) })
+	}
+	removals.Wait()
+	kept := slices.IndexFunc(results, func(err error) bool { return errors.Is(err, rpctypes.ErrUnhealthy) })
+	if kept < 0 || errors.Join(results[:kept]...) != nil || errors.Join(results[kept+1:]...) != nil {
+		t.Fatalf("got %v, want two removals and %q", results, rpctypes.ErrUnhealthy)
+	}
+	outlastLease()
+	left := member.Must(client.MemberList(ctx)).Members
+	if len(left) != 3 || !slices.ContainsFunc(left, func(m *pb.Member) bool { return m.ID == ids[kept] }) {
+		t.Fatalf("the members are %v, want three with %d", left, ids[kept])
+	}
+	putEverywhere(t, followers[1+kept], "w")
 }
 
 // TestShardsObeyUsers: logins, grants and revocations hold at once in each shard of each member.
