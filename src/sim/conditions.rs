@@ -238,7 +238,6 @@ impl Conditions {
         if u64::from(shard.0) != options.seed % count as u64 {
             (self.hangs_in_calm, self.slow_in_calm) = (false, false);
         }
-        self.membership.strict = true;
         self.runbook = None;
         self.setup.level = self.setup.level.max(Feature::Shards.level());
         // Only the root shard takes compactions, so the operator of a prefix shard could not free space.
