@@ -14,10 +14,13 @@
 //!
 //! A leader whose links stall again and again would keep a term in which it mostly cannot serve. So resumptions are rare.
 
+use std::collections::BTreeSet;
+
 use super::Raft;
+use super::lead::Leading;
 use super::types::{Output, Role, StepDown};
-use crate::base::Index;
 use crate::base::planted::Defect;
+use crate::base::{Index, MemberId};
 
 /// Election timeouts after a resumption in which a lost quorum leads to an election.
 const RESUMPTION_TIMEOUTS: u32 = 10;
@@ -38,7 +41,7 @@ impl Raft {
             self.reset_election_timeout();
         } else if is_repeated && !self.planted.has(Defect::ResumesWithoutLimit) {
             // With the longest log, this member would win the election between two stalls.
-            self.election.leaderless.holds_back = true;
+            self.election.leaderless.awaited = Some(self.running_voters(&leading));
             self.campaign_after(pause / 2);
         } else if self.may_resume {
             self.election.leaderless.suspended = Some(leading);
@@ -46,6 +49,15 @@ impl Raft {
         } else {
             self.schedule_retry();
         }
+    }
+
+    /// Returns the other voters that responded until the quorum was lost, which takes one timeout to notice.
+    fn running_voters(&self, leading: &Leading) -> BTreeSet<MemberId> {
+        let heard = leading.progress.iter().filter(|(id, progress)| {
+            self.membership().voters.contains(id)
+                && self.now.since(progress.last_heard_counted) < 2 * self.timeout_ceiling()
+        });
+        heard.map(|(id, _)| *id).collect()
     }
 
     /// Returns whether this member has led the present term, and may resume it.

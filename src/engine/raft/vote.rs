@@ -36,8 +36,9 @@ pub(super) struct Leaderless {
     pub(super) votes: Option<BTreeSet<MemberId>>,
     /// State with which this member may [resume](super::resume) the present term.
     pub(super) suspended: Option<Leading>,
-    /// Whether this former leader lets its followers campaign first, because it has resumed only a short time ago.
-    pub(super) holds_back: bool,
+    /// Set if this former leader lets its followers campaign first, because it has resumed only a short time ago. Has the
+    /// running voters that have not asked for its pre-vote yet.
+    pub(super) awaited: Option<BTreeSet<MemberId>>,
 }
 
 /// State of elections, of a voter and of a candidate.
@@ -405,8 +406,12 @@ impl Raft {
             }
         }
         self.send_vote_response(from, &request, granted, outputs);
-        let misses_leader = self.leader.is_some() && !self.has_active_leader()
-            || self.election.leaderless.holds_back;
+        let awaited = self.election.leaderless.awaited.as_mut();
+        let have_all_asked = awaited.is_some_and(|awaited| {
+            awaited.remove(&from);
+            awaited.is_empty()
+        });
+        let misses_leader = self.leader.is_some() && !self.has_active_leader() || have_all_asked;
         if granted && !std::mem::replace(&mut self.election.has_yielded, true) {
             // The candidate needs time to store its own vote.
             let later = self.now + self.silence_max() / 2;

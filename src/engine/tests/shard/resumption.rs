@@ -187,14 +187,21 @@ fn abandoned_lease_ends() {
     assert_eq!(keyspace.lease_count(), 0);
 }
 
-/// Goal: a leader whose incoming links stall again and again resumes once, and is then replaced.
+/// Goal: a leader whose incoming links stall again and again resumes once, and is then replaced. A follower with a short
+/// timeout asks for votes before any other follower grants them, which must not bring that leader back.
 #[test]
 fn stalling_leader_is_replaced() {
-    for (members, others_factor) in [(3, 1), (5, 1), (3, 3)] {
-        let mut cluster = Cluster::start(members, |settings| {
-            if settings.identity.member != LEADER {
-                settings.election_timeout *= others_factor;
-            }
+    // Election timeouts in percent, with the leader's first.
+    for percents in [
+        &[100; 3][..],
+        &[100; 5],
+        &[100, 300, 300],
+        &[100, 30, 100],
+        &[100, 30, 300, 300, 300],
+    ] {
+        let mut cluster = Cluster::start(percents.len() as u64, |settings| {
+            let percent = percents[settings.identity.member.0 as usize - 1];
+            settings.election_timeout = settings.election_timeout * percent / 100;
         });
         let (moved, _) = cluster.call(cluster.group.leader(), LocalRequest::MoveLeader(LEADER));
         moved.unwrap();
@@ -202,8 +209,11 @@ fn stalling_leader_is_replaced() {
         for _ in 0..10 {
             let (hold, held) = mpsc::channel();
             cluster.lose(move |from, to, message| {
-                to == LEADER && hold.send((0, from, message.clone())).is_ok()
+                // Without acknowledgements, the leader's window fills up.
+                from == LEADER && has_entries(message)
+                    || to == LEADER && hold.send((0, from, message.clone())).is_ok()
             });
+            cluster.group.ask(LEADER, put("k", "v"));
             cluster.run(1_400);
             cluster.heal();
             cluster.group.ask(LEADER, put("k", "v"));
@@ -212,7 +222,10 @@ fn stalling_leader_is_replaced() {
             cluster.run(400);
             has_led.push(cluster.group.member(LEADER).shard.raft().leader() == Some(LEADER));
         }
-        assert!(has_led[0] && !has_led[1..].contains(&true), "{has_led:?}");
+        assert!(
+            has_led[0] && !has_led[1..].contains(&true),
+            "{percents:?}: {has_led:?}"
+        );
         assert_ne!(cluster.group.leader(), LEADER);
     }
 }
