@@ -3,6 +3,7 @@
 //! Members, commands and the load tool share it, so that they reach every host that etcd's programs reach. Its
 //! functions block: never call them on a core.
 
+pub mod dns;
 pub mod hosts;
 pub mod resolv_conf;
 
