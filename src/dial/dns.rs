@@ -1,6 +1,6 @@
 //! Queries to name servers, with the order and the time limits of Go's resolver.
 //!
-//! The C library's `getaddrinfo` lacks SRV records.
+//! The C library's `getaddrinfo` lacks SRV records, and misses some addresses that etcd finds.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -34,7 +34,11 @@ pub fn look_up_srv(services: &[String], server: Option<SocketAddr>) -> Vec<io::R
     let names = Vec::from_iter(services.iter().map(|name| conf.absolute_names(name)));
     let mut nothing = Vec::from_iter(services.iter().map(|_| Ok(Targets::new())));
     for domain in 0..names.iter().map(Vec::len).min().unwrap_or(0) {
-        let results = Vec::from_iter(names.iter().map(|names| ask_any(&conf, &names[domain])));
+        let results = Vec::from_iter(
+            names
+                .iter()
+                .map(|names| ask_any(&conf, &names[domain], TYPE::SRV, target_of)),
+        );
         if results.iter().flatten().any(|found| !found.is_empty()) {
             return results;
         }
@@ -45,6 +49,27 @@ pub fn look_up_srv(services: &[String], server: Option<SocketAddr>) -> Vec<io::R
         nothing = nothing.into_iter().zip(results).map(merge).collect();
     }
     nothing
+}
+
+/// Returns the addresses of `host` in the first search domain that has any, those of IPv4 first.
+pub(crate) fn look_up_addresses(conf: &ResolvConf, host: &str) -> Vec<IpAddr> {
+    let in_domain = |name: &String| {
+        let ask = |kind| ask_any(conf, name, kind, address_of).unwrap_or_default();
+        // Side by side, so that a silent domain costs its timeouts once.
+        std::thread::scope(|scope| {
+            let v6 = std::thread::Builder::new().spawn_scoped(scope, || ask(TYPE::AAAA));
+            let mut addresses = ask(TYPE::A);
+            addresses.extend(
+                v6.ok()
+                    .and_then(|thread| thread.join().ok())
+                    .unwrap_or_default(),
+            );
+            Vec::from_iter(addresses)
+        })
+    };
+    let names = conf.absolute_names(host);
+    let found = names.iter().map(in_domain).find(|found| !found.is_empty());
+    found.unwrap_or_default()
 }
 
 /// Returns whether all failed queries of a lookup were refused. A server without upstream servers refuses unknown names.
@@ -60,10 +85,16 @@ fn graver(earlier: Option<io::Error>, error: io::Error) -> io::Error {
         .unwrap_or(error)
 }
 
-fn ask_any(conf: &ResolvConf, name: &str) -> io::Result<Targets> {
+/// Returns the records of the first useful response, as far as `read` takes them.
+fn ask_any<T: Ord>(
+    conf: &ResolvConf,
+    name: &str,
+    kind: TYPE,
+    read: fn(&RData<'_>) -> Option<T>,
+) -> io::Result<BTreeSet<T>> {
     let mut failure = None;
     for &server in (0..conf.attempts).flat_map(|_| &conf.servers) {
-        match ask(conf, server, name) {
+        match ask(conf, server, name, kind).and_then(|bytes| records_of(&bytes, read)) {
             Ok(found) => return Ok(found),
             Err(error) => {
                 let text = format!("name server {server}, asked for {name}: {error}");
@@ -74,12 +105,12 @@ fn ask_any(conf: &ResolvConf, name: &str) -> io::Result<Targets> {
     Err(failure.expect("there is a server and an attempt"))
 }
 
-fn ask(conf: &ResolvConf, server: SocketAddr, name: &str) -> io::Result<Targets> {
+fn ask(conf: &ResolvConf, server: SocketAddr, name: &str, kind: TYPE) -> io::Result<Vec<u8>> {
     let mut query = Packet::new_query(random_id()?);
     query.set_flags(PacketFlag::RECURSION_DESIRED);
     query.questions.push(Question::new(
         Name::new(name).map_err(io::Error::other)?,
-        TYPE::SRV.into(),
+        kind.into(),
         CLASS::IN.into(),
         false,
     ));
@@ -94,10 +125,11 @@ fn ask(conf: &ResolvConf, server: SocketAddr, name: &str) -> io::Result<Targets>
         *query.opt_mut() = None;
         bytes = exchange(conf, server, &query)?;
     }
-    targets_of(&Packet::parse(&bytes).map_err(io::Error::other)?)
+    Ok(bytes)
 }
 
-fn targets_of(response: &Packet<'_>) -> io::Result<Targets> {
+fn records_of<T: Ord>(bytes: &[u8], read: fn(&RData<'_>) -> Option<T>) -> io::Result<BTreeSet<T>> {
+    let response = Packet::parse(bytes).map_err(io::Error::other)?;
     // The server neither has the zone nor asks other servers, so its empty response proves nothing.
     let is_referral = response.answers.is_empty()
         && response.additional_records.is_empty()
@@ -112,15 +144,28 @@ fn targets_of(response: &Packet<'_>) -> io::Result<Targets> {
         RCODE::NoError | RCODE::NameError => {}
         code => return Err(io::Error::other(format!("{code:?}"))),
     }
-    let targets = response
+    Ok(response
         .answers
         .iter()
-        .filter_map(|record| match &record.rdata {
-            RData::SRV(srv) => Some((srv.target.to_string().to_lowercase(), srv.port)),
-            _ => None,
-        });
+        .filter_map(|record| read(&record.rdata))
+        .collect())
+}
+
+fn target_of(record: &RData<'_>) -> Option<(String, u16)> {
+    let RData::SRV(srv) = record else {
+        return None;
+    };
     // The target "." says that there is no such service.
-    Ok(targets.filter(|(host, _)| !host.is_empty()).collect())
+    let host = srv.target.to_string().to_lowercase();
+    (!host.is_empty()).then_some((host, srv.port))
+}
+
+fn address_of(record: &RData<'_>) -> Option<IpAddr> {
+    match record {
+        RData::A(v4) => Some(Ipv4Addr::from(v4.address).into()),
+        RData::AAAA(v6) => Some(Ipv6Addr::from(v6.address).into()),
+        _ => None,
+    }
 }
 
 /// Returns the response to a query. A truncated response is fetched again over TCP.

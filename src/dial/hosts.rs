@@ -1,13 +1,12 @@
 //! Lookup of a host name that finds every host that etcd finds.
 //!
 //! The C library tells `a.example` from `a.example.` in the hosts file. Without `multi on` in `host.conf`, it stops at the
-//! first line with the name. It also skips the remaining search domains after a refused or unanswered query. Go's resolver
-//! does none of this.
+//! first line with the name. Go's resolver does neither.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 
-use crate::resolv_conf::ResolvConf;
+use crate::fallback;
 
 const HOSTS_FILE: &str = "/etc/hosts";
 
@@ -21,12 +20,12 @@ pub fn look_up(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     }
     // If the file is unreadable, only the C library decides.
     let file = std::fs::read(HOSTS_FILE).unwrap_or_default();
-    let (file, conf) = (String::from_utf8_lossy(&file), ResolvConf::read());
-    let found = look_up_with(&file, host, &conf.absolute_names(host), port, ask_system);
-    found.map_err(|error| match conf.remedy {
-        Some(remedy) => io::Error::other(format!("in /etc/resolv.conf, {remedy}: {error}")),
-        None => error,
-    })
+    look_up_with(
+        &String::from_utf8_lossy(&file),
+        host,
+        port,
+        fallback::look_up,
+    )
 }
 
 /// Returns the addresses that the C library finds, of which there is at least one. Blocks its thread.
@@ -54,11 +53,10 @@ pub fn timed_out(host: &str) -> io::Error {
 }
 
 /// The system still chooses between the file and DNS, and orders its addresses. If it has used the file, the addresses of
-/// the other lines follow. A host that neither finds is tried under its further `absolute_names`.
+/// the other lines follow.
 fn look_up_with(
     file: &str,
     host: &str,
-    absolute_names: &[String],
     port: u16,
     mut system: impl FnMut(&str, u16) -> io::Result<Vec<SocketAddr>>,
 ) -> io::Result<Vec<SocketAddr>> {
@@ -69,14 +67,6 @@ fn look_up_with(
         Some((name, address))
     });
     let (spellings, listed): (Vec<_>, Vec<_>) = entries.unzip();
-    if listed.is_empty() && absolute_names.len() > 1 {
-        // The system has tried the first name, which may have cost a timeout.
-        return system(host, port).or_else(|error| {
-            let mut others = absolute_names[1..].iter();
-            let found = others.find_map(|name| system(name, port).ok());
-            found.ok_or(error)
-        });
-    }
     let spelling = spellings.first().copied().unwrap_or(host);
     let mut addresses = match system(spelling, port) {
         Ok(found) if found.iter().any(|one| listed.contains(one)) => found,
@@ -127,32 +117,11 @@ mod tests {
             ("dns.test", "Err(Kind(NotFound))"),
         ] {
             let mut asked = std::collections::BTreeSet::new();
-            let found = look_up_with(file, host, &[], 7, |name, port| {
+            let found = look_up_with(file, host, 7, |name, port| {
                 assert!(asked.insert(name.to_owned()), "second lookup of {name}");
                 system(name, port)
             });
             assert_eq!(format!("{found:?}"), expected, "{host}");
         }
-    }
-
-    /// Goal: if the system finds no host, the first further search domain that has it decides.
-    #[test]
-    fn tries_each_search_domain() {
-        let check = |file, known: &[&str], expected| {
-            let names = ["a.x.", "a.y.", "a."].map(str::to_owned);
-            let mut asked = Vec::new();
-            let found = look_up_with(file, "a", &names, 7, |name, port| {
-                asked.push(name.to_owned());
-                let address = SocketAddr::from(([10, 0, 0, 1], port));
-                let addresses = known.contains(&name).then(|| vec![address]);
-                addresses.ok_or_else(no_address)
-            });
-            assert_eq!(asked.join(" "), expected);
-            assert_eq!(found.is_ok(), !known.is_empty());
-        };
-        check("", &["a.y.", "a."], "a a.y.");
-        check("10.0.0.1 a", &["a.y.", "a"], "a");
-        check("", &["a.y.", "a"], "a");
-        check("", &[], "a a.y. a.");
     }
 }

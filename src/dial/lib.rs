@@ -4,6 +4,7 @@
 //! functions block: never call them on a core.
 
 pub mod dns;
+mod fallback;
 pub mod hosts;
 pub mod resolv_conf;
 

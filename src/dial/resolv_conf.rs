@@ -25,8 +25,6 @@ pub struct ResolvConf {
     /// Queries to each server before a lookup fails. At least 1.
     pub attempts: u32,
     pub is_tcp_only: bool,
-    /// Remedy for a setting that Go understands and the C library does not.
-    pub(crate) remedy: Option<&'static str>,
 }
 
 impl ResolvConf {
@@ -69,16 +67,12 @@ impl ResolvConf {
             timeout: Duration::from_secs(5),
             attempts: 2,
             is_tcp_only: false,
-            remedy: None,
         };
         for line in text.split('\n') {
             let mut words = line.split_ascii_whitespace();
             match words.next() {
                 Some("nameserver") => {
                     conf.servers.extend(words.next().and_then(server_address));
-                    if !line.starts_with('n') || line.ends_with('\r') {
-                        conf.remedy = Some("remove indents and carriage returns");
-                    }
                 }
                 Some("domain") => conf.search = domains(words.take(1)),
                 Some("search") => conf.search = domains(words),
@@ -90,8 +84,6 @@ impl ResolvConf {
         if conf.servers.is_empty() {
             let local: [IpAddr; 2] = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
             conf.servers = local.map(|ip| SocketAddr::new(ip, PORT)).into();
-            // The C library asks only the first.
-            conf.remedy = Some("add a nameserver line");
         }
         if conf.search.is_empty() {
             conf.search = domains(host_name.splitn(2, '.').skip(1));
@@ -106,14 +98,8 @@ impl ResolvConf {
         match name {
             "ndots" => self.ndots = number.min(NDOTS_MAX) as usize,
             "timeout" => self.timeout = Duration::from_secs(number.max(1).into()),
-            "attempts" if number == 0 => {
-                (self.attempts, self.remedy) = (1, Some("set attempts to 1 or more"));
-            }
-            "attempts" => self.attempts = number,
-            "use-vc" => self.is_tcp_only = true,
-            "usevc" | "tcp" => {
-                (self.is_tcp_only, self.remedy) = (true, Some("write use-vc for usevc or tcp"));
-            }
+            "attempts" => self.attempts = number.max(1),
+            "use-vc" | "usevc" | "tcp" => self.is_tcp_only = true,
             _ => {}
         }
     }
@@ -156,30 +142,29 @@ mod tests {
         }
     }
 
-    /// Goal: servers and options have Go's defaults and limits. A setting that the C library misreads has a remedy.
+    /// Goal: servers and options have Go's defaults and limits.
     #[test]
     fn reads_servers_and_options_as_go() {
         for (text, expected) in [
-            ("", "[127.0.0.1:53, [::1]:53] 5s 2 false true"),
+            ("", "[127.0.0.1:53, [::1]:53] 5s 2 false"),
             (
                 "nameserver x\nnameserver ::2 y\nnameserver fe80::1%lo\nnameserver fe80::1%77777\nnameserver ::3",
-                "[[::2]:53, [fe80::1%1]:53, [fe80::1%77777]:53] 5s 2 false false",
+                "[[::2]:53, [fe80::1%1]:53, [fe80::1%77777]:53] 5s 2 false",
             ),
             (
                 "nameserver ::2\noptions timeout:40s\noptions attempts:7 use-vc",
-                "[[::2]:53] 40s 7 true false",
+                "[[::2]:53] 40s 7 true",
             ),
             (
                 "nameserver ::2\noptions timeout:0 attempts:0",
-                "[[::2]:53] 1s 1 false true",
+                "[[::2]:53] 1s 1 false",
             ),
-            ("nameserver ::2\noptions tcp", "[[::2]:53] 5s 2 true true"),
-            ("nameserver ::2\r\n", "[[::2]:53] 5s 2 false true"),
+            ("nameserver ::2\noptions tcp", "[[::2]:53] 5s 2 true"),
+            ("nameserver ::2\r\n", "[[::2]:53] 5s 2 false"),
         ] {
             let conf = ResolvConf::parse(text, "host");
             let (servers, timeout, attempts) = (conf.servers, conf.timeout, conf.attempts);
-            let (is_tcp_only, has_remedy) = (conf.is_tcp_only, conf.remedy.is_some());
-            let found = format!("{servers:?} {timeout:?} {attempts} {is_tcp_only} {has_remedy}");
+            let found = format!("{servers:?} {timeout:?} {attempts} {}", conf.is_tcp_only);
             assert_eq!(found, expected, "{text}");
         }
     }

@@ -277,24 +277,29 @@ func (r *response) failIf(condition bool, code dnsmessage.RCode) {
 	}
 }
 
-// Goal: if the C library misreads a resolv.conf that works for etcd, the error names the remedy.
+// Goal: a host is found with each resolv.conf and name server that works for etcd, but not for the C library.
 func TestSettingsOfHostLookup(t *testing.T) {
 	m := member.Cluster(t, member.Subject(t), 1)[0]
-	for remedy, resolvConf := range map[string]string{
-		"remove indents":   " nameserver 127.0.0.2\n",
-		"carriage return":  "nameserver 127.0.0.2\r\n",
-		"set attempts":     "nameserver 127.0.0.2\noptions attempts:0\n",
-		"write use-vc":     "nameserver 127.0.0.3\noptions tcp\n",
-		"add a nameserver": "",
+	const second = "options timeout:1 attempts:1\nnameserver 127.0.0.2\n"
+	for name, resolvConf := range map[string]string{
+		"indent":                 " nameserver 127.0.0.2\n",
+		"carriage return":        "nameserver 127.0.0.2\r\n",
+		"no attempts":            "nameserver 127.0.0.2\noptions attempts:0\n",
+		"tcp":                    "nameserver 127.0.0.3\noptions tcp\n",
+		"no server":              "",
+		"format error first":     "nameserver 127.0.0.4\n" + second,
+		"silence over TCP first": "nameserver 127.0.0.5\n" + second,
 	} {
-		t.Run(remedy, func(t *testing.T) {
+		t.Run(name, func(t *testing.T) {
 			zone{edit: func(r *response) { r.failIf(true, dnsmessage.RCodeRefused) }}.use(t, resolvConf)
 			zone{}.serve(t, "::1")
 			zone{}.serve(t, "127.0.0.2")
 			zone{edit: func(r *response) { r.failIf(!r.isTCP, dnsmessage.RCodeRefused) }}.serve(t, "127.0.0.3")
-			lines := clients(t, "--endpoints", strings.Replace(m.Address, "127.0.0.1", "db.site.test", 1))
-			succeed(t, run(t, lines[0]))
-			checkFails(t, remedy, append(lines[1], "--command-timeout=2s"))
+			zone{edit: func(r *response) { r.failIf(true, dnsmessage.RCodeFormatError) }}.serve(t, "127.0.0.4")
+			zone{edit: func(r *response) { r.Truncated = true; r.failIf(r.isTCP, silent) }}.serve(t, "127.0.0.5")
+			for _, line := range clients(t, "--endpoints", strings.Replace(m.Address, "127.0.0.1", "db.site.test", 1)) {
+				succeed(t, run(t, line))
+			}
 		})
 	}
 }
