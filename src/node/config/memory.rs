@@ -209,7 +209,7 @@ impl fmt::Display for MemoryShortage {
         write!(
             f,
             "this member may use {} MiB of memory and needs {} MiB: the kernel may kill it. Raise the memory limit of its \
-             container or service",
+             container or service, or the CommitLimit under vm.overcommit_memory=2",
             self.limit_bytes / MIB,
             mib(self.needed_bytes)
         )?;
