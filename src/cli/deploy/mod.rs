@@ -23,6 +23,7 @@ mod rotation;
 
 mod cluster;
 mod gateways;
+mod logins;
 mod recovery;
 mod review;
 mod rounds;
@@ -144,19 +145,21 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
     let certificates = Certificates::preview(&directory)?;
     let client = certificates.operator()?;
     let patience = Duration::from_secs(arguments.patience.into());
+    let logins = logins::Logins::new(&inventory);
+    let backup = arguments.restore.as_deref();
+    let backup = backup
+        .map(|source| recovery::Backup::open(source, &inventory, &logins))
+        .transpose()?;
     let mut deployment = Deployment {
         inventory: &inventory,
+        logins,
         cluster: Cluster::new(&inventory, client, patience),
         certificates,
         package_digest: files::digest(&package),
         package,
         credentials,
         replaces_ca: arguments.replace_ca,
-        backup: arguments
-            .restore
-            .as_deref()
-            .map(|source| recovery::Backup::open(source, &inventory))
-            .transpose()?,
+        backup,
     };
     if arguments.status {
         return status::run(&deployment, arguments.write_out);

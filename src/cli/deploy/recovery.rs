@@ -16,6 +16,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::error::Error;
 use super::inventory::{Host, Inventory};
+use super::logins::Logins;
 use super::report::Report;
 use super::ssh::{Ssh, quote};
 use super::steps::Deployment;
@@ -45,7 +46,11 @@ enum Place {
 
 impl Backup {
     /// Checks a backup on this machine, or at `NAME:/PATH` on a member's host.
-    pub(super) fn open(source: &Path, inventory: &Inventory) -> Result<Backup, Error> {
+    pub(super) fn open(
+        source: &Path,
+        inventory: &Inventory,
+        logins: &Logins,
+    ) -> Result<Backup, Error> {
         let remote = source.to_str().and_then(|text| text.split_once(':'));
         let Some((name, path)) =
             remote.filter(|(_, path)| path.starts_with('/') && !source.exists())
@@ -55,7 +60,7 @@ impl Backup {
         let host = inventory.members().find(|host| host.name == name);
         let ssh = Ssh {
             host: host.ok_or_else(|| Error::UnknownName(name.into()))?,
-            options: &inventory.ssh_options,
+            logins,
         };
         let check = || ssh.run(&format!("check_backup {}", quote(path)));
         let report = Report(progress::show(

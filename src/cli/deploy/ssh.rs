@@ -4,57 +4,53 @@
 
 use std::io::{self, Read};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use super::error::Error;
 use super::inventory::Host;
+use super::logins::{EXIT_SSH, Logins};
 
 const FUNCTIONS: &str = concat!(include_str!("schedule.sh"), include_str!("host.sh"));
 /// Longest script. A start may have to read a long log.
 const SCRIPT_SECONDS_MAX: u32 = 1_800;
-/// Exit code of ssh for its own errors.
-const EXIT_SSH: i32 = 255;
-/// Placed after the options of the inventory, because ssh takes the first value of each.
-const DEFAULT_OPTIONS: [&str; 4] = [
-    "-T",
-    "-oBatchMode=yes",
-    "-oConnectTimeout=15",
-    "-oServerAliveInterval=15",
-];
 
 pub(super) struct Ssh<'a> {
     pub(super) host: &'a Host,
-    pub(super) options: &'a [String],
+    pub(super) logins: &'a Logins<'a>,
 }
 
 impl Ssh<'_> {
     /// Runs `calls` as root, and returns their output.
     pub(super) fn run(&self, calls: &str) -> Result<String, Error> {
-        // With the braces, a script that was cut off runs not at all.
         self.shell(
             "",
-            format!("{{\n{}\n}} </dev/null\n", self.script(calls)).as_bytes(),
+            format!("{} </dev/null\n", self.script(calls)).as_bytes(),
         )
     }
 
-    /// Runs a call that reads `input`.
+    /// Runs a call that reads `input`. The call must have no secret.
     pub(super) fn feed(&self, call: &str, input: impl Read + Send) -> Result<String, Error> {
-        self.shell(&format!("-c {}", quote(&self.script(call))), input)
+        let script = self.script(call);
+        // With larger blocks, dd could take bytes of the input.
+        let arguments = format!(r#"-c "$(dd bs=1 count={} 2>/dev/null)""#, script.len());
+        self.shell(&arguments, script.as_bytes().chain(input))
     }
 
+    /// With the braces, a script that was cut off runs not at all.
     fn script(&self, calls: &str) -> String {
         let log_disk = quote(self.host.log_disk.as_deref().unwrap_or_default());
-        format!("log_disk={log_disk}\n{FUNCTIONS}{calls}")
+        format!("{{\nlog_disk={log_disk}\n{FUNCTIONS}{calls}\n}}")
     }
 
     fn shell(&self, arguments: &str, mut input: impl Read + Send) -> Result<String, Error> {
+        // The login shell may be tcsh or fish. So this is one quoted line without `!` and backslashes.
         let command = format!(
-            "$([ $(id -u) = 0 ] || echo sudo -n) timeout {SCRIPT_SECONDS_MAX} sh {arguments}"
+            "sh -c 'exec $([ $(id -u) = 0 ] || echo sudo -n) timeout {SCRIPT_SECONDS_MAX} sh {arguments}'"
         );
-        let mut child = Command::new("ssh")
-            .args(self.options)
-            .args(DEFAULT_OPTIONS)
-            .args(["--", &self.host.destination(), &command])
+        let mut child = self
+            .logins
+            .command(self.host)?
+            .arg(command)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -97,6 +93,7 @@ pub(super) fn quote_path(path: &Path) -> String {
 mod tests {
     use std::ffi::OsStr;
     use std::os::unix::ffi::OsStrExt as _;
+    use std::process::Command;
 
     use super::*;
 

@@ -12,6 +12,7 @@ use super::files;
 use super::follower::CREDENTIALS_PATH;
 use super::founding;
 use super::inventory::{Host, Inventory, ROOT_PASSWORD_PATH};
+use super::logins::Logins;
 use super::plan::Step;
 use super::recovery::Backup;
 use super::ssh::{Ssh, quote};
@@ -25,6 +26,7 @@ const FOLLOWER_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) struct Deployment<'a> {
     pub(super) inventory: &'a Inventory,
+    pub(super) logins: Logins<'a>,
     pub(super) certificates: Certificates,
     pub(super) cluster: Cluster<'a>,
     pub(super) package: Vec<u8>,
@@ -265,7 +267,7 @@ impl Deployment<'_> {
     pub(super) fn ssh<'a>(&'a self, host: &'a Host) -> Ssh<'a> {
         Ssh {
             host,
-            options: &self.inventory.ssh_options,
+            logins: &self.logins,
         }
     }
 }

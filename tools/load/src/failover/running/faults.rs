@@ -118,10 +118,10 @@ impl FaultFlags {
         match &self.ssh {
             None => command.args(arguments),
             Some(ssh) => {
-                let remote = format!(
-                    "$([ $(id -u) = 0 ] || echo sudo -n) sh {}",
+                let remote = for_any_shell(&format!(
+                    "exec $([ $(id -u) = 0 ] || echo sudo -n) sh {}",
                     quoted(arguments)
-                );
+                ));
                 command.args([
                     "-c",
                     &format!("{ssh} {SSH_OPTIONS} -- \"$@\""),
@@ -140,4 +140,17 @@ impl FaultFlags {
             format!("the fault of member {:?}", member.name),
         )
     }
+}
+
+/// Returns a command that runs `script` with sh. It has no quote, `!` or line break of the script, which a login shell such
+/// as tcsh would read otherwise.
+fn for_any_shell(script: &str) -> String {
+    let escaped = script.bytes().map(|byte| match byte {
+        b'a'..=b'z' | b'A'..=b'Z' | b' ' => char::from(byte).to_string(),
+        _ => format!("\\{byte:03o}"),
+    });
+    format!(
+        r#"sh -c 'eval "$(printf "{}")"'"#,
+        String::from_iter(escaped)
+    )
 }

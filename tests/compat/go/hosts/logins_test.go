@@ -1,0 +1,36 @@
+//go:build hosts
+
+package hosts
+
+import (
+	"os"
+	"strings"
+	"testing"
+
+	"kontiki/tests/member"
+)
+
+// TestOneLogin: a run logs in once at each host, with any login shell, and leaves no socket behind.
+func TestOneLogin(t *testing.T) {
+	s := newSite(t, bootHosts(t, 1))
+	h, temporary := s.hosts[0], member.Must(os.MkdirTemp("/tmp", "run"))
+	t.Cleanup(func() { _ = os.RemoveAll(temporary) })
+	// The test's own commands need a POSIX shell, so the runs have a user of their own.
+	h.run(`useradd --password '*' --home-dir /admin --create-home --shell /usr/bin/tcsh admin; echo 'admin ALL=NOPASSWD: ALL' >/etc/sudoers.d/admin
+		echo 'echo $SSH_CONNECTION >>/tmp/connections' >/admin/.tcshrc`)
+	config := t.TempDir() + "/config"
+	write(config, "User admin\n"+run(t, "cat", h.sshConfig))
+	admin := *h
+	admin.sshConfig, s.hosts = config, []*host{&admin}
+	t.Setenv("TMPDIR", temporary)
+
+	printed := member.Must(s.try("--apply"))
+	member.Must(s.shell(printed, "kontiki ctl snapshot save saved.db"))
+	member.Must(s.try("--restore", s.directory+"/saved.db", "--apply"))
+	if connections := strings.Split(h.run("sort -u /tmp/connections"), "\n"); len(connections) != 2 {
+		t.Errorf("two runs have made the connections %v", connections)
+	}
+	if left := member.Must(os.ReadDir(temporary)); len(left) > 0 {
+		t.Errorf("left behind: %v", left)
+	}
+}
