@@ -5,6 +5,7 @@
 #   changed    the member was not started since its files changed
 #   prepared   the member waits for its first start; guard.sh permits no other start without data
 #   started    a member has run here, so a missing data directory is a loss
+#   data-lost  the operator has given up the data, or its deletion has begun
 #   data-since its time is that of the last bootstrap, join or restore
 #   served     incarnation of each data directory that has run here, newest last; guard.sh rejects the older ones.
 #              If a line "only INCARNATION" names the newest, guard.sh rejects unlisted data too
@@ -362,7 +363,7 @@ start() {
         systemctl restart kontiki-follower || true
     fi
     touch $etc/started
-    rm -f $etc/changed $etc/prepared
+    rm -f $etc/changed $etc/prepared $etc/data-lost
 }
 
 stop() {
@@ -508,14 +509,29 @@ uninstall() {
     [ -e $state/data ] || [ -e $etc/started ] || delete_marks
 }
 
+# Succeeds if the data that has last run here is in sight. Older deployments have no list of that data.
+sees_last_data() {
+    last=$(tail --lines 1 $etc/served 2>/dev/null || true)
+    grep -qsaF -e "$last" $state/data/identity* $state/data-until-*/identity*
+}
+
 delete_data() {
+    if [ -e $etc/started ]; then
+        [ -e $etc/data-lost ] || sees_last_data ||
+            fail "cannot delete the member's data, because $state does not have it; mount its disk.
+If that disk is lost, run this on the host: touch $etc/data-lost${log_disk:+
+Then also delete the logs of that data in $logs}"
+    fi
     delete_staging
     delete_logs $state/data-until-* $staged $state/data
+    # A repeated call no longer sees the data.
+    [ ! -e $etc/started ] || touch $etc/data-lost
     rm -rf $state/data $state/data-until-* $staged
     delete_marks
 }
 
 delete_marks() {
     rm -f $etc/first-start.env $etc/ca.crt $etc/changed $etc/prepared $etc/started $etc/served $etc/served.new $data_mark
+    rm -f $etc/data-lost
     rmdir $etc 2>/dev/null || true
 }

@@ -217,3 +217,24 @@ func TestReinstalledHost(t *testing.T) {
 	h.run(stop + "rm /etc/kontiki/served" + start)
 	s.holds([]string{"old"}, h)
 }
+
+// TestDeletionNeedsTheDisk: data on an unmounted disk never counts as deleted, unless the operator declares it lost.
+func TestDeletionNeedsTheDisk(t *testing.T) {
+	s := newSite(t, bootHosts(t, 1))
+	h := s.hosts[0]
+	const unmount = "systemctl stop kontiki; mv " + mountPoint + " " + unmountedDisk
+	s.apply()
+	h.run(unmount)
+	for _, remedy := range []string{"mount its disk", "touch /etc/kontiki/data-lost"} {
+		s.fails(remedy, "--remove", "--delete-data")
+	}
+	member.Must(os.Stat(s.pki("founded")))
+	h.run("test -e /etc/kontiki/served; mv -T " + unmountedDisk + " " + mountPoint)
+	s.apply("--remove", "--delete-data")
+	h.run(`test -z "$(ls -A ` + mountPoint + `)"`)
+
+	s.apply()
+	h.run(unmount + "; touch /etc/kontiki/data-lost")
+	s.apply("--remove", "--delete-data")
+	h.run("test ! -e /etc/kontiki")
+}
