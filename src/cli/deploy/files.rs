@@ -180,18 +180,42 @@ fn drop_in(inventory: &Inventory, host: &Host) -> String {
         (false, _) => String::new(),
     };
     let log = host.log_disk.as_ref().map_or("", |_| " log-disk");
+    // A shutdown then stops the member before it unmounts the log. `RequiresMountsFor=` would end the retries of a start.
+    let order = host.log_disk.as_deref().map_or_else(String::new, |disk| {
+        format!("[Unit]\nAfter={}\n\n", mount_unit(disk))
+    });
     format!(
         "# kontiki deploy overwrites this file. Change the inventory instead.
-[Service]
+{order}[Service]
 EnvironmentFile=
 EnvironmentFile=/etc/kontiki/first-start.env
 ExecStartPre=/bin/sh /etc/kontiki/guard.sh check{log}
 {fix}ExecStartPost=+/bin/sh /etc/kontiki/guard.sh started
 ExecStart=
 ExecStart={}
+
+# systemd does not repeat a start that has failed for a missing mount.
+[Install]
+WantedBy=var-lib-kontiki.mount
 ",
         command_line(&inventory.flags(host))
     )
+}
+
+/// Returns the name of the unit of a mount point, as `systemd-escape --path --suffix mount` does.
+pub(super) fn mount_unit(path: &str) -> String {
+    let parts = path.split('/').filter(|part| !matches!(*part, "" | "."));
+    let path = Vec::from_iter(parts).join("/");
+    let escaped = path.bytes().enumerate().map(|(index, byte)| match byte {
+        b'/' => "-".to_owned(),
+        b'.' if index > 0 => ".".to_owned(),
+        b'0'..=b'9' | b'a'..=b'z' | b'A'..=b'Z' | b':' | b'_' => char::from(byte).to_string(),
+        _ => format!("\\x{byte:02x}"),
+    });
+    match String::from_iter(escaped).as_str() {
+        "" => "-.mount".into(),
+        name => format!("{name}.mount"),
+    }
 }
 
 /// Returns the follower's unit. With `Type=notify`, a boot would wait for the cluster and the archive.

@@ -715,3 +715,14 @@ fn client_hosts() {
         assert!(text.contains(expected), "{setting}: {text}");
     }
 }
+
+/// Goal: the unit of a log disk has the name that systemd gives it.
+#[test]
+fn mount_units_are_escaped() {
+    for (path, unit) in [
+        ("/mnt//log disk/", r"mnt-log\x20disk.mount"),
+        ("/.a/b.c-1%", r"\x2ea-b.c\x2d1\x25.mount"),
+    ] {
+        assert_eq!(files::mount_unit(path), unit);
+    }
+}

@@ -238,3 +238,23 @@ func TestDeletionNeedsTheDisk(t *testing.T) {
 	s.apply("--remove", "--delete-data")
 	h.run("test ! -e /etc/kontiki")
 }
+
+// TestDiskThatFailsAtBoot: the member starts as soon as its data disk is mounted. It stops before its log disk is unmounted.
+func TestDiskThatFailsAtBoot(t *testing.T) {
+	s := newSite(t, bootHosts(t, 1))
+	h := s.hosts[0]
+	h.hasLogDisk = true
+	s.apply()
+	s.put(h, "kept")
+	contains(t, h.run("systemctl show --property After kontiki"), `x20disk.mount`)
+	// The mount fails, because it has an unknown type.
+	h.run("systemctl stop kontiki; mv " + mountPoint + " " + unmountedDisk + "; mkdir " + mountPoint + `
+		printf '[Mount]\nWhat=late\nWhere=/var/lib/kontiki\nType=late\n' >/etc/systemd/system/var-lib-kontiki.mount`)
+	h.powerOff()
+	h.powerOn()
+	awaitBoot(s.hosts)
+	h.await("systemctl is-failed var-lib-kontiki.mount; systemctl is-active kontiki | grep -x inactive")
+	h.run("mount --bind " + unmountedDisk + " " + mountPoint)
+	h.await("systemctl is-active kontiki")
+	s.holds([]string{"kept"}, h)
+}
