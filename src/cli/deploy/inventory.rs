@@ -398,7 +398,10 @@ fn flag_value(name: &str, text: &str) -> String {
     let kind = config::flags::find(name).map(|flag| flag.kind);
     // Older members reject `1_000`.
     let has_separator = text.contains('_') && !text.starts_with('0');
-    let kind = kind.filter(|kind| has_separator || Value::parse(*kind, text).is_err());
+    // A switch has one spelling, so that a plan shows no change between `FALSE` and `false`.
+    let kind = kind.filter(|kind| {
+        has_separator || matches!(Value::parse(*kind, text), Ok(Value::Bool(_)) | Err(_))
+    });
     match kind.map(|kind| Value::parse_yaml(kind, text)) {
         Some(Ok(Value::Bool(value))) => value.to_string(),
         Some(Ok(Value::Int(number))) => number.to_string(),
