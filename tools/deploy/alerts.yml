@@ -49,6 +49,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} reports {{ $labels.alarm_type }}. Its log names the remedy."
+      - alert: KontikiDataMissing
+        expr: kontiki_data_missing == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The data of {{ $labels.instance }} is {{ $labels.reason }}. Do not stop it; its log names the remedy."
       - alert: KontikiPeerDown
         expr: etcd_network_active_peers == 0
         for: 5m

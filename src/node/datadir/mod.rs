@@ -34,6 +34,7 @@ pub mod marks;
 pub mod media;
 mod pace;
 pub mod partial;
+pub mod presence;
 pub mod private;
 pub mod read;
 mod recycled;

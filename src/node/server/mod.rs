@@ -44,6 +44,7 @@ use crate::datadir::identity::{self, Identity, IdentityError};
 use crate::datadir::known::KnownError;
 use crate::datadir::log::WriteMode;
 use crate::datadir::marks::Mark;
+use crate::datadir::presence::Presence;
 use crate::datadir::removed;
 use crate::driver::core::Mail;
 use crate::io::backend::{self, Backend, RingRefused};
@@ -204,6 +205,9 @@ pub fn run(config: Config) -> Result<(), ServerError> {
     settings::warn_of_quotas(&config, &identity.prefixes);
     let (mut shards, requests) = shards::open(&config, &directory, &identity, &contacts)?;
     repair::prepare(&directory, &identity)?;
+    Presence::open(&directory, identity.prefixes.shards())?
+        .watch()
+        .map_err(system("start a thread"))?;
     let mut sockets = Sockets::open(&config)?;
     shards[0].port.listeners = std::mem::take(&mut sockets.peers);
     report_device(&log_directory)?;

@@ -7,7 +7,7 @@ use std::process::Command;
 use kontiki_harness::client::block_on;
 use kontiki_harness::server::Server;
 
-use crate::cluster::group::{Group, TIME_MAX, program};
+use crate::cluster::group::{Group, TIME_MAX, eventually, program, wait_for, wait_for_text};
 
 const FIRST: &str = "checkpoints/received-0000000000000002";
 const SEGMENT: &str = "shard-0/wal/0000000000000001.wal";
@@ -276,4 +276,41 @@ fn restored_cluster() {
     let short = shorten(&path);
     assert_refused(&group, path.to_str().expect("text"));
     assert_eq!(fs::read(&path).expect("still there"), short);
+}
+
+/// Goal: a running member reports a renamed and then a deleted directory, and the steps of its advice save its data.
+#[test]
+fn running_member_notices_lost_files() {
+    let mut group = Group::prepare("vanished", 1, &["--shard-prefixes=p/"]);
+    group.start_missing();
+    let (data, moved) = (group.options[0].data_dir.clone(), group.home().join("m"));
+    // A member that is creating its spare segment would exit.
+    for shard in ["shard-0", "shard-1"] {
+        eventually(|| data.join(shard).join("wal/0000000000000002.wal").exists());
+    }
+    wait_for(|| group.ctl(0, "explain"));
+    let explain = |reason: &str| {
+        let series = format!("kontiki_data_missing{{reason=\"{reason}\"}}");
+        eventually(|| group.metric(0, &series) == 1.0);
+        wait_for_text(&group.options[0].log, &format!("was {reason} while it runs"));
+        group.ctl(0, "explain").expect_err("a problem")
+    };
+    fs::rename(&data, &moved).expect("renamed");
+    let said = explain("renamed");
+    assert!(said.contains("intact") && !said.contains("replace"), "{said}");
+    fs::rename(&moved, &data).expect("renamed");
+    wait_for(|| group.ctl(0, "explain"));
+
+    fs::remove_dir_all(&data).expect("removed");
+    let said = explain("deleted");
+    assert!(said.contains("shard-N/checkpoints"), "{said}");
+    for shard in ["shard-0", "shard-1"] {
+        fs::create_dir_all(data.join(shard).join("checkpoints")).expect("made");
+    }
+    let saved = backup(&group, "last");
+    group.kill(0);
+    restore_anew(&group, 0, &saved);
+    group.start_missing();
+    assert_serves(&group, 0, "k", "last");
+    assert_serves(&group, 0, "p/k", "last");
 }

@@ -4,6 +4,7 @@ use kontiki_engine::base::limits::SPACE_WARNING_PERCENT;
 use kontiki_etcd::api::pb::etcdserverpb::{Member, StatusResponse};
 
 use super::metrics::{Metrics, label};
+use crate::datadir::presence::{self, Absence};
 
 /// Share of the quota or of the memory budget above which there is a warning.
 const FULL_SHARE: f64 = SPACE_WARNING_PERCENT as f64 / 100.0;
@@ -84,6 +85,10 @@ impl Facts {
                     .iter()
                     .map(|complaint| finding(complaint, advice)),
             );
+        }
+        if let Some(absence) = missing_data(&self.metrics) {
+            let fact = format!("it cannot start again, because {}", absence.fact());
+            found.insert(0, finding(fact, absence.remedy()));
         }
         found
     }
@@ -275,6 +280,16 @@ impl Facts {
                 .series("etcd_network_active_peers")
                 .any(|(labels, count)| labels.contains(&label) && count > 0.0)
     }
+}
+
+/// Returns the reason why a member's data is not on its disk. `None` also for a member that does not check this.
+#[must_use]
+pub fn missing_data(metrics: &Metrics) -> Option<Absence> {
+    let (labels, _) = metrics
+        .series(presence::METRIC)
+        .find(|(_, value)| *value > 0.0)?;
+    let named = |absence: &Absence| Some(absence.name()) == label(labels, "reason");
+    Some(Absence::ALL.into_iter().find(named).unwrap_or(Absence::Inaccessible))
 }
 
 fn is_near(&(used, limit): &(f64, f64)) -> bool {

@@ -99,6 +99,18 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, instance: a, alarm_type: NOSPACE}
             exp_annotations: {summary: "a reports NOSPACE. Its log names the remedy."}
+  - name: deleted data
+    interval: 1m
+    input_series:
+      - {series: 'kontiki_data_missing{instance="a", reason="deleted"}', values: 1x5}
+      - {series: 'kontiki_data_missing{instance="b", reason="deleted"}', values: 0x5}
+    alert_rule_test:
+      - {alertname: KontikiDataMissing, eval_time: 0m}
+      - alertname: KontikiDataMissing
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: a, reason: deleted}
+            exp_annotations: {summary: "The data of a is deleted. Do not stop it; its log names the remedy."}
   - name: lost peer
     interval: 1m
     input_series:
