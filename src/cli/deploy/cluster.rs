@@ -11,6 +11,7 @@ use kontiki_etcd::api::pb::kontiki::{
 use kontiki_etcd::api::status::Code;
 use kontiki_node::client::{Client, ClientError, Request, Retry, Unstarted, now, page, shown};
 use kontiki_node::config::{ClientAccess, Url};
+use kontiki_node::observe::advice::metrics::Metrics;
 use kontiki_node::tls::ClientFiles;
 
 use super::checks::REQUEST_BYTES_MIN;
@@ -82,6 +83,12 @@ impl<'a> Cluster<'a> {
 
     pub(super) fn timeouts(&self, host: &Host) -> Result<TimeoutsResponse, ClientError> {
         self.call(host, &TimeoutsRequest {})
+    }
+
+    /// Returns the member's metrics. They are empty if it does not respond, or if its client port serves no pages.
+    pub(super) fn metrics(&self, host: &Host) -> Metrics {
+        let response = page(&url_of(host), &self.access, "/metrics");
+        Metrics(response.map(|(_, text)| text).unwrap_or_default())
     }
 
     /// Returns the users, or `None` if authentication is enabled.

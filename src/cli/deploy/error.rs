@@ -6,6 +6,7 @@ use std::process::ExitStatus;
 
 use kontiki_node::client::ClientError;
 use kontiki_node::datadir::directory::{DirectoryError, permission};
+use kontiki_node::datadir::presence::Absence;
 use kontiki_node::server::{RestoreError, SettingFileError};
 
 use super::authority::Flaw;
@@ -99,10 +100,8 @@ pub(crate) enum Error {
         "{0} is a member but has no data or no log; mount its disks, or add it again with --rejoin {1}"
     )]
     DataLost(String, String),
-    #[error(
-        "{0} runs, but /var/lib/kontiki/data/log does not lead to its log, so it cannot start again; put the log back, or stop the member and use --rejoin {0}"
-    )]
-    LogGone(String),
+    #[error("{name} runs but cannot start again, because {}. {}{}", .1.fact(), .1.remedy(), rejoin_hint(.0, *.1), name = .0)]
+    DataGone(String, Absence),
     #[error("{0} has data but is not a member; --rejoin {1} moves that data aside")]
     DataStale(String, String),
     #[error(
@@ -237,5 +236,14 @@ pub(crate) enum Error {
 impl Error {
     pub(super) fn file(path: &Path) -> impl FnOnce(io::Error) -> Error {
         |error| Error::File(path.into(), permission::explain(path, error))
+    }
+}
+
+fn rejoin_hint(name: &str, absence: Absence) -> String {
+    match absence {
+        Absence::Renamed => String::new(),
+        Absence::Inaccessible | Absence::Deleted => {
+            format!(" To replace the member, stop it and use --rejoin {name}")
+        }
     }
 }

@@ -61,6 +61,8 @@ survey() {
     if [ -e $etc/first-start.env ]; then sed -n 's/^ETCD_INITIAL_CLUSTER=/first-members /p' $etc/first-start.env; fi
     if systemctl --quiet is-active kontiki; then
         echo running
+        [ -e $state/data/identity -o -e $state/data/identity.copy ] &&
+            [ -d $state/data/shard-0/wal -o -d $state/data/log/shard-0/wal ] || echo data-missing
         print_disabled kontiki.service
         [ ! -e $units/kontiki-follower.service ] || print_disabled kontiki-follower.service
         [ ! -e $timer ] || print_disabled kontiki-backup.timer is-active

@@ -9,6 +9,7 @@ use Step::{
 };
 use kontiki_etcd::api::pb::etcdserverpb::Member;
 use kontiki_node::client::ClientError;
+use kontiki_node::datadir::presence::Absence;
 
 use super::Arguments;
 use super::cluster::member_at;
@@ -31,6 +32,8 @@ pub(super) struct Facts {
     pub(super) has_data: bool,
     /// Whether the host has a data directory, but not its log disk. `has_data` is then false.
     pub(super) lacks_log: bool,
+    /// Set if the member runs without its data or log on disk, so that it cannot start again.
+    pub(super) absence: Option<Absence>,
     /// Whether a recovery gives up this data: `--rejoin` names the host, and it has another cluster or no log.
     pub(super) is_abandoned: bool,
     pub(super) is_running: bool,
@@ -105,6 +108,8 @@ pub(super) struct Plan<'a> {
     pub(super) steps: Vec<(&'a Host, Step)>,
     /// Whether these steps only bring a majority back, so that a second plan must follow.
     pub(super) is_partial: bool,
+    /// Fault that no step repairs. It ends the run after the steps.
+    pub(super) fault: Option<Error>,
 }
 
 type Survey<'a> = [(&'a Host, Facts)];
@@ -124,7 +129,10 @@ impl<'a> Plan<'a> {
             }
         } else if let Some((host, _)) = staged(hosts) {
             return Err(Error::Unfinished(host.name.clone()));
-        } else if hosts.iter().all(|(_, facts)| !facts.has_data) {
+        } else if hosts
+            .iter()
+            .all(|(_, facts)| !facts.has_data && !facts.is_running)
+        {
             plan.bootstrap(hosts, is_founded)?;
         } else {
             match members() {
@@ -242,6 +250,10 @@ impl<'a> Plan<'a> {
         stopped.retain(|(host, _)| !host.retired && !is_named(host, arguments));
         stopped.retain(|(_, facts)| !facts.is_running && (facts.has_data || facts.is_prepared));
         if stopped.is_empty() {
+            // The advice for a lost majority would stop a member that may hold the last copy.
+            for &(host, facts) in hosts.iter().filter(|(host, _)| !host.retired) {
+                check_files(host, facts)?;
+            }
             return Err(Error::NoMajority(error));
         }
         self.together(&stopped, &[Install, Start, AwaitMember]);
@@ -274,10 +286,24 @@ impl<'a> Plan<'a> {
         // A running member that has failed a probe may still be needed for the majority, so stopped members come first.
         // With the leader last, leadership moves only once.
         changes.sort_by_key(|&(change, _, facts)| (change, facts.is_running, facts.leads));
+        // A member without its files would not return. Until it is replaced, the others must keep running too.
+        let stays = |(host, facts): &&(&Host, Facts)| {
+            !host.retired && (facts.serves || !is_named(host, arguments))
+        };
+        self.fault = hosts
+            .iter()
+            .filter(stays)
+            .find_map(|&(host, facts)| check_files(host, facts).err());
+        if self.fault.is_some() {
+            changes.retain(|(change, _, facts)| match change {
+                Change::Repair | Change::ResumeJoin => facts.absence.is_none(),
+                change => *change != Change::Restart,
+            });
+        }
+        if let Some(fault) = self.fault.take_if(|_| changes.is_empty()) {
+            return Err(fault);
+        }
         for &(change, host, facts) in &changes {
-            if change == Change::Restart && facts.lacks_log {
-                return Err(Error::LogGone(host.name.clone()));
-            }
             if change == Change::Restart && !facts.is_current {
                 self.push(host, &[Check]);
             }
@@ -373,6 +399,14 @@ impl Change {
             Some(_) if facts.has_data || facts.is_prepared => &[Change::Repair],
             Some(_) => return None,
         })
+    }
+}
+
+/// Fails for a running member that could not start again.
+pub(super) fn check_files(host: &Host, facts: Facts) -> Result<(), Error> {
+    match facts.absence {
+        Some(absence) => Err(Error::DataGone(host.name.clone(), absence)),
+        None => Ok(()),
     }
 }
 

@@ -28,7 +28,8 @@ pub(super) fn replacement(inventory: &Inventory, states: &[State]) -> Result<(),
 /// Checks the layout of each host that keeps its data.
 pub(super) fn kept_data(states: &[State], rejoin: &[String]) -> Result<(), Error> {
     for state in states.iter().filter(|state| !state.host.retired) {
-        if state.facts.has_data && (state.facts.serves || !rejoin.contains(&state.host.name)) {
+        let has_files = state.facts.has_data && state.facts.absence.is_none();
+        if has_files && (state.facts.serves || !rejoin.contains(&state.host.name)) {
             layout::check_data(state.host, &state.report)?;
         }
     }

@@ -44,6 +44,9 @@ pub(super) fn converge<'a>(
         }
         let plan = plan?;
         execute(deployment, &states, &plan, arguments)?;
+        if let Some(fault) = plan.fault {
+            return Err(fault);
+        }
         if is_founded && arguments.remove && arguments.delete_data {
             if arguments.apply {
                 founding::forget(&deployment.certificates.directory)?;
@@ -176,6 +179,7 @@ pub(super) fn replace_ca(deployment: &Deployment, arguments: &Arguments) -> Resu
     let plan = Plan {
         steps: foreign.map(|state| (state.host, Step::Certify)).collect(),
         is_partial: true,
+        fault: None,
     };
     if plan.steps.is_empty() {
         say!("No host has an unknown CA. --rotate-ca replaces the present CAs.");

@@ -10,6 +10,7 @@ use serde_json::json;
 use super::error::Error;
 use super::files::DROP_IN_PATH;
 use super::inventory::Inventory;
+use super::plan::check_files;
 use super::report::{Report, expiry, unit_settings};
 use super::steps::Deployment;
 use super::survey::{Health, State, leads};
@@ -84,11 +85,10 @@ fn faults_of(inventory: &Inventory, states: &[State]) -> Vec<Error> {
     let mut faults = Vec::from_iter(rounds::check_one_cluster(states, &[]).err());
     for state in states.iter().filter(|state| !state.host.retired) {
         let name = || state.host.name.clone();
-        if !matches!(state.health, Health::Healthy | Health::Copy) {
+        if let Err(fault) = check_files(state.host, state.facts) {
+            faults.push(fault);
+        } else if !matches!(state.health, Health::Healthy | Health::Copy) {
             faults.push(Error::Unhealthy(name()));
-        }
-        if state.facts.is_running && state.facts.lacks_log {
-            faults.push(Error::LogGone(name()));
         }
         if inventory.backup.is_some()
             && state.facts.is_installed
@@ -227,6 +227,7 @@ impl<'a> Row<'a> {
             Some(_) => Some("follower"),
         };
         let (health, reason) = match &state.health {
+            _ if state.facts.absence.is_some() => ("no data", None),
             Health::Healthy => ("healthy", None),
             Health::Copy => ("copy", None),
             Health::ReadOnly(reason) => ("read-only", Some(reason)),

@@ -3,6 +3,8 @@
 use kontiki_etcd::api::pb::etcdserverpb::StatusResponse;
 use kontiki_etcd::api::pb::kontiki::TimeoutsResponse;
 use kontiki_node::client::in_parallel;
+use kontiki_node::datadir::presence::Absence;
+use kontiki_node::observe::advice::findings::missing_data;
 
 use super::cluster::Writes;
 use super::error::Error;
@@ -70,6 +72,12 @@ impl<'a> Deployment<'a> {
         let read = report.has("running").then(|| self.cluster.probe(host));
         let status = read.as_ref().and_then(|_| self.cluster.status(host).ok());
         let serves = matches!(read, Some(Ok(())));
+        let metrics = read.as_ref().map(|_| self.cluster.metrics(host));
+        // The member knows the reason. The host also sees an unmount outside the member's namespace, and older members.
+        let absence = metrics
+            .as_ref()
+            .and_then(missing_data)
+            .or(report.has("data-missing").then_some(Absence::Inaccessible));
         let facts = Facts {
             is_unreachable: ssh_error.is_some(),
             is_installed: report.has("installed"),
@@ -86,6 +94,7 @@ impl<'a> Deployment<'a> {
             has_started: report.has("started"),
             has_data: report.has("data"),
             lacks_log: report.has("no-log"),
+            absence,
             is_abandoned: false,
             is_running: report.has("running"),
             serves,

@@ -6,6 +6,7 @@ use clap::Parser as _;
 use kontiki_etcd::api::pb::etcdserverpb::Member;
 use kontiki_etcd::api::pb::kontiki::TimeoutsResponse;
 use kontiki_node::client::ClientError;
+use kontiki_node::datadir::presence::Absence;
 
 use super::plan::{Facts, Plan, Staged};
 use super::report::Report;
@@ -52,6 +53,7 @@ fn plan(states: &[&str], flags: &str) -> String {
             has_started: has("started"),
             has_data: has("data"),
             lacks_log: has("no-log"),
+            absence: has("deleted").then_some(Absence::Deleted),
             is_abandoned: has("abandoned"),
             is_running: has("running") || has("serves"),
             serves: has("serves"),
@@ -85,6 +87,10 @@ fn plan(states: &[&str], flags: &str) -> String {
         words.push(format!("{}:", steps[0].0.name));
         words.extend(steps.iter().map(|(_, step)| format!("{step:?}")));
     }
+    words.extend(
+        plan.fault
+            .map(|fault| format!("{fault:?}").replace('"', "")),
+    );
     words.join(" ")
 }
 
@@ -191,11 +197,6 @@ fn losses_need_a_flag() {
 #[test]
 fn missing_log_needs_a_flag() {
     check(&[WELL, "no-log"], "", "DataStale(b, b)");
-    check(
-        &[WELL, "voter serves current no-log"],
-        "--restart",
-        "LogGone(b)",
-    );
     check(&[WELL, "learner no-log"], "", "DataLost(b, b)");
     check(
         &[WELL, "no-log"],
@@ -207,6 +208,35 @@ fn missing_log_needs_a_flag() {
         "--recover a",
         "LogDisk(b,c)",
     );
+}
+
+/// Goal: no plan restarts a member that runs without its files, but other members are still repaired.
+#[test]
+fn member_without_files_keeps_running() {
+    let (gone, error) = ("voter serves current deleted", "DataGone(b, Deleted)");
+    check(&[WELL, gone], "--restart", error);
+    check(&[WELL, "voter serves deleted"], "", error);
+    check(&[WELL, "voter data running deleted"], "", error);
+    check(&["started", "running deleted"], "", error);
+    check(&[gone, gone, gone], "--restart", "DataGone(a, Deleted)");
+    check(
+        &["voter data serves", "voter serves deleted", "voter data"],
+        "",
+        &format!("c: Install Start AwaitMember {error}"),
+    );
+    check(
+        &[WELL, "voter serves deleted", "voter"],
+        "--rejoin c",
+        &format!("c: CheckLayout Remove SetAside {JOIN} {error}"),
+    );
+    check(
+        &[WELL, "voter running deleted"],
+        "--rejoin b",
+        &format!("b: CheckLayout Remove SetAside {JOIN}"),
+    );
+    let advice = |absence| Error::DataGone("b".into(), absence).to_string();
+    assert!(advice(Absence::Deleted).contains("--rejoin b"));
+    assert!(!advice(Absence::Renamed).contains("--rejoin"));
 }
 
 /// Goal: a founded cluster is bootstrapped again only while all hosts still wait for their first start.

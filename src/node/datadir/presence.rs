@@ -80,7 +80,10 @@ impl Presence {
         let mut all = vec![Watched::open(directory.path().into(), Content::Identity)?];
         for shard in shards {
             all.push(Watched::open(directory.log_path(shard), Content::Log)?);
-            all.push(Watched::open(directory.checkpoint_path(shard), Content::Any)?);
+            all.push(Watched::open(
+                directory.checkpoint_path(shard),
+                Content::Any,
+            )?);
         }
         Ok(Presence(all))
     }
@@ -89,7 +92,8 @@ impl Presence {
     pub(crate) fn watch(mut self) -> io::Result<()> {
         let help = "1 while a directory of the running member is not at its path.";
         let gauge = gauges(METRIC, help, &["reason"]);
-        let series = Absence::ALL.map(|absence| (absence, gauge.with_label_values(&[absence.name()])));
+        let series =
+            Absence::ALL.map(|absence| (absence, gauge.with_label_values(&[absence.name()])));
         let mut reported = None;
         let check = move || {
             loop {
@@ -140,7 +144,8 @@ struct Watched {
 
 impl Watched {
     fn open(path: PathBuf, content: Content) -> Result<Watched, DirectoryError> {
-        let handle = File::open(&path).map_err(|source| failed(&path, "open the directory", source))?;
+        let handle =
+            File::open(&path).map_err(|source| failed(&path, "open the directory", source))?;
         Ok(Watched {
             path,
             handle,
@@ -153,7 +158,8 @@ impl Watched {
             return Some(Absence::Inaccessible);
         };
         let is_at = |path: &Path| {
-            fs::metadata(path).is_ok_and(|found| (found.dev(), found.ino()) == (own.dev(), own.ino()))
+            fs::metadata(path)
+                .is_ok_and(|found| (found.dev(), found.ino()) == (own.dev(), own.ino()))
         };
         if is_at(&self.path) {
             self.is_emptied().then_some(Absence::Deleted)
@@ -196,7 +202,9 @@ mod tests {
     fn check(steps: &[(&str, &str)]) {
         let root = tempfile::tempdir().unwrap();
         let directory = DataDirectory::open(&root.path().join("data")).unwrap();
-        let directory = directory.with_wal_dir(Some(&root.path().join("log"))).unwrap();
+        let directory = directory
+            .with_wal_dir(Some(&root.path().join("log")))
+            .unwrap();
         let shards = [ShardId(0), ShardId(1)];
         for shard in shards {
             fs::write(directory.log_directory(shard).unwrap().join("1.wal"), "").unwrap();
@@ -205,10 +213,17 @@ mod tests {
         fs::write(directory.path().join(identity::FILE), "").unwrap();
         let mut presence = Presence::open(&directory, shards.into_iter()).unwrap();
         for (script, expected) in steps {
-            let status = Command::new("sh").args(["-ec", script]).current_dir(&root).status();
+            let status = Command::new("sh")
+                .args(["-ec", script])
+                .current_dir(&root)
+                .status();
             assert!(status.unwrap().success(), "{script}");
             let found = presence.worst().map(|(absence, path)| {
-                format!("{} {}", absence.name(), path.strip_prefix(&root).unwrap().display())
+                format!(
+                    "{} {}",
+                    absence.name(),
+                    path.strip_prefix(&root).unwrap().display()
+                )
             });
             assert_eq!(found.unwrap_or_default(), *expected, "{script}");
         }
@@ -230,8 +245,14 @@ mod tests {
     #[test]
     fn deletions_are_noticed() {
         check(&[("cp -a data copy; rm -r data; mv copy data", "deleted data")]);
-        check(&[("rm data/identity", "deleted data"), ("touch data/identity", "")]);
-        check(&[("mv data other; rm -r other/shard-1", "deleted data/shard-1/checkpoints")]);
+        check(&[
+            ("rm data/identity", "deleted data"),
+            ("touch data/identity", ""),
+        ]);
+        check(&[(
+            "mv data other; rm -r other/shard-1",
+            "deleted data/shard-1/checkpoints",
+        )]);
         check(&[
             ("rm log/shard-1/wal/*", "deleted log/shard-1/wal"),
             ("touch log/shard-1/wal/2.wal", "deleted log/shard-1/wal"),

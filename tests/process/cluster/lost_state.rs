@@ -292,12 +292,18 @@ fn running_member_notices_lost_files() {
     let explain = |reason: &str| {
         let series = format!("kontiki_data_missing{{reason=\"{reason}\"}}");
         eventually(|| group.metric(0, &series) == 1.0);
-        wait_for_text(&group.options[0].log, &format!("was {reason} while it runs"));
+        wait_for_text(
+            &group.options[0].log,
+            &format!("was {reason} while it runs"),
+        );
         group.ctl(0, "explain").expect_err("a problem")
     };
     fs::rename(&data, &moved).expect("renamed");
     let said = explain("renamed");
-    assert!(said.contains("intact") && !said.contains("replace"), "{said}");
+    assert!(
+        said.contains("intact") && !said.contains("replace"),
+        "{said}"
+    );
     fs::rename(&moved, &data).expect("renamed");
     wait_for(|| group.ctl(0, "explain"));
 

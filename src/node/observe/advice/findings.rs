@@ -289,7 +289,12 @@ pub fn missing_data(metrics: &Metrics) -> Option<Absence> {
         .series(presence::METRIC)
         .find(|(_, value)| *value > 0.0)?;
     let named = |absence: &Absence| Some(absence.name()) == label(labels, "reason");
-    Some(Absence::ALL.into_iter().find(named).unwrap_or(Absence::Inaccessible))
+    Some(
+        Absence::ALL
+            .into_iter()
+            .find(named)
+            .unwrap_or(Absence::Inaccessible),
+    )
 }
 
 fn is_near(&(used, limit): &(f64, f64)) -> bool {

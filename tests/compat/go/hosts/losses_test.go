@@ -258,3 +258,32 @@ func TestDiskThatFailsAtBoot(t *testing.T) {
 	h.await("systemctl is-active kontiki")
 	s.holds([]string{"kept"}, h)
 }
+
+// TestFilesOfARunningMember: the status fails and no restart begins while a member runs without its files.
+func TestFilesOfARunningMember(t *testing.T) {
+	s := newSite(t, bootHosts(t, 1))
+	h := s.hosts[0]
+	s.apply()
+	s.put(h, "kept")
+	pid := h.pid()
+	h.run("mv " + mountPoint + "/data " + mountPoint + "/moved")
+	s.awaitStatus("Rename the directory back", true)
+	s.fails("m0 runs but cannot start again", "--restart")
+	h.run("mv " + mountPoint + "/moved " + mountPoint + "/data")
+	s.awaitStatus(" healthy", false)
+
+	// The mount is in the namespace of the host, and the member may not see it.
+	h.run("mount -t tmpfs tmpfs " + mountPoint)
+	s.awaitStatus("Mount its disk", true)
+	h.run("umount " + mountPoint)
+	s.awaitStatus(" healthy", false)
+
+	h.run("rm -r " + mountPoint + "/data")
+	s.awaitStatus("was deleted", true)
+	s.fails("last copy", "--restart")
+	s.fails("last copy")
+	if h.pid() != pid {
+		t.Fatal("the member was restarted")
+	}
+	s.holds([]string{"kept"}, h)
+}

@@ -6,10 +6,22 @@ import (
 	"encoding/json"
 	"fmt"
 	"os/exec"
+	"strings"
 	"testing"
 
 	"kontiki/tests/member"
 )
+
+// awaitStatus waits until --status prints a text, and fails or succeeds as expected.
+func (s *site) awaitStatus(text string, fails bool) {
+	s.t.Helper()
+	member.Await(s.t, func() error {
+		if out, err := s.try("--status"); !strings.Contains(out, text) || (err != nil) != fails {
+			return fmt.Errorf("expected %q and failure %v:\n%s", text, fails, out)
+		}
+		return nil
+	})
+}
 
 // TestStatusOfBackups: the status and the metrics reveal a backup that has failed, or that has never begun.
 func TestStatusOfBackups(t *testing.T) {
