@@ -23,6 +23,8 @@ pub(super) const REQUEST_BYTES_MIN: u64 = 1 << 10;
 const QUOTA_ROOM_BYTES: u64 = 1 << 20;
 /// Room that a lowered memory budget must leave above the data, for the rest of the process.
 const MEMORY_ROOM_BYTES: u64 = 64 << 20;
+pub(super) const TOO_FEW_VOTERS: &str =
+    "with fewer than 3 members, the failure of any host stops the cluster";
 /// Log destinations that are not files.
 const LOG_STREAMS: [&str; 4] = ["default", "stderr", "stdout", "systemd/journal"];
 
@@ -267,9 +269,7 @@ pub(super) fn users(inventory: &Inventory, restores: bool) -> Option<&'static st
 /// Returns a warning if another number of members would tolerate more failures, or as many with fewer hosts.
 pub(super) fn voters(count: usize) -> Option<String> {
     match count {
-        1 | 2 => {
-            Some("with fewer than 3 members, the failure of any host stops the cluster".into())
-        }
+        1 | 2 => Some(TOO_FEW_VOTERS.into()),
         _ if count.is_multiple_of(2) => Some(format!(
             "{count} members tolerate no more failures than {}; use an odd number",
             count - 1

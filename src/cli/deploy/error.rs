@@ -7,6 +7,7 @@ use std::process::ExitStatus;
 use kontiki_node::client::ClientError;
 use kontiki_node::datadir::directory::{DirectoryError, permission};
 use kontiki_node::datadir::presence::Absence;
+use kontiki_node::observe::advice::findings::Finding;
 use kontiki_node::server::{RestoreError, SettingFileError};
 
 use super::authority::Flaw;
@@ -102,6 +103,8 @@ pub(crate) enum Error {
     DataLost(String, String),
     #[error("{name} runs but cannot start again, because {}. {}{}", .1.fact(), .1.remedy(), rejoin_hint(.0, *.1), name = .0)]
     DataGone(String, Absence),
+    #[error("{}. {}", .0.fact, .0.advice)]
+    Risk(Finding),
     #[error("{0} has data but is not a member; --rejoin {1} moves that data aside")]
     DataStale(String, String),
     #[error(

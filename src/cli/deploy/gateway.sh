@@ -37,6 +37,14 @@ find_majority() {
     if call_gateway "$1" 5s || call_gateway "$1" 5s; then echo majority; fi
 }
 
+# find_members URL...: prints the members that serve this host.
+find_members() {
+    for url; do
+        if [ -n "$(find_majority "${url#https://}" 2>/dev/null)" ]; then printf 'reached %s\n' "$url"; fi &
+    done
+    wait
+}
+
 remove_gateway() {
     drop_previous
     if [ -e "$units/kontiki-gateway.service" ]; then systemctl disable --now kontiki-gateway; fi

@@ -160,6 +160,8 @@ pub(super) struct Status<'a> {
     /// `None` unless the gateway serves.
     pub(super) url: Option<String>,
     pub(super) fault: Option<String>,
+    /// Client URLs of the gateway's members that respond to its host. `None` unless the gateway serves.
+    pub(super) reached: Option<Vec<String>>,
 }
 
 /// Makes a call through each gateway that is not retired, and checks that it is set to this cluster.
@@ -183,20 +185,24 @@ pub(super) fn statuses<'a>(deployment: &'a Deployment) -> Vec<Status<'a>> {
                     Err(Error::GatewayCluster(name.clone(), set, serving))
                 }
                 _ if client.report.has("active") => {
-                    client.call("call_gateway").map_err(|error| match error {
+                    let url = client.call("call_gateway").map_err(|error| match error {
                         Error::Script(name, _, output) => {
                             Error::GatewayCall(name, output.replace('\n', " "))
                         }
                         error => error,
-                    })
+                    })?;
+                    Ok((url, client.reached_members()?))
                 }
                 _ => Err(Error::Gateway(name.clone())),
             }
         });
+        let fault = outcome.as_ref().err().map(Error::to_string);
+        let (url, reached) = outcome.ok().unzip();
         Status {
             name,
-            fault: outcome.as_ref().err().map(Error::to_string),
-            url: outcome.ok(),
+            url,
+            fault,
+            reached,
         }
     };
     let chunks = hosts.chunks(SURVEYS_MAX);
@@ -308,6 +314,21 @@ impl<'a> Client<'a> {
             .map_or(LISTEN_ADDRESS_DEFAULT, |url| without_scheme(url));
         let call = format!("{FUNCTIONS}find_majority {}", quote(address));
         Ok(Report(self.deployment.ssh(self.host).run(&call)?).has("majority"))
+    }
+
+    /// Calls each member in the gateway's unit from its host, and returns the URLs that respond.
+    fn reached_members(&self) -> Result<Vec<String>, Error> {
+        let settings = unit_settings(&self.report.text(UNIT_PATH));
+        let urls = settings
+            .get("endpoints")
+            .into_iter()
+            .flat_map(|list| list.split(','));
+        let call = format!(
+            "{FUNCTIONS}find_members {}",
+            Vec::from_iter(urls.map(quote)).join(" ")
+        );
+        let report = Report(self.deployment.ssh(self.host).run(&call)?);
+        Ok(report.values("reached").map(String::from).collect())
     }
 
     /// Returns whether the host needs a step. A plan has no `cluster` while no member serves.

@@ -24,6 +24,7 @@ mod rotation;
 mod cluster;
 mod gateways;
 mod logins;
+mod margin;
 mod recovery;
 mod review;
 mod rounds;
@@ -57,7 +58,8 @@ pub(crate) struct Arguments {
     /// Apply the plan.
     #[arg(long)]
     apply: bool,
-    /// Only print the state of each host; exit with 1 if a member, a gateway or a backup is not healthy.
+    /// Only print the state of each host; exit with 1 if a member, a gateway or a backup is not healthy, or if
+    /// the loss of one member would stop the cluster.
     #[arg(long, group = "task", conflicts_with_all = ["apply", "delete_data"])]
     status: bool,
     /// Format of --status.

@@ -10,6 +10,7 @@ use serde_json::json;
 use super::error::Error;
 use super::files::DROP_IN_PATH;
 use super::inventory::Inventory;
+use super::margin::Margin;
 use super::plan::check_files;
 use super::report::{Report, expiry, unit_settings};
 use super::steps::Deployment;
@@ -48,6 +49,14 @@ pub(super) fn run(deployment: &Deployment, format: WriteOut) -> Result<(), Error
     let mut faults = Vec::from_iter(faults_of(inventory, &states).iter().map(Error::to_string));
     let failed = gateways.iter().filter(|gateway| gateway.fault.is_some());
     faults.extend(failed.map(|gateway| Error::UnhealthyGateway(gateway.name.into()).to_string()));
+    let margin = match deployment.cluster.members() {
+        Ok(members) => Margin::of(&members, &states, &gateways),
+        Err(error) => Margin {
+            faults: Vec::from_iter(faults.is_empty().then_some(Error::NoMajority(error))),
+            warnings: Vec::new(),
+        },
+    };
+    faults.extend(margin.faults.iter().map(Error::to_string));
     let rotation = deployment
         .certificates
         .stage
@@ -55,6 +64,7 @@ pub(super) fn run(deployment: &Deployment, format: WriteOut) -> Result<(), Error
     let warnings = Vec::from_iter(
         rotation
             .into_iter()
+            .chain(margin.warnings)
             .chain(overridden_timeouts(inventory, &states))
             .chain(
                 states

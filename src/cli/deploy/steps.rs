@@ -13,6 +13,7 @@ use super::follower::CREDENTIALS_PATH;
 use super::founding;
 use super::inventory::{Host, Inventory, ROOT_PASSWORD_PATH};
 use super::logins::Logins;
+use super::margin;
 use super::plan::Step;
 use super::recovery::Backup;
 use super::ssh::{Ssh, quote};
@@ -71,10 +72,7 @@ impl Deployment<'_> {
             }
             Step::Promote => self.cluster.promote(host),
             Step::AwaitMember => self.cluster.await_member(host),
-            Step::AwaitAll => self
-                .inventory
-                .members()
-                .try_for_each(|host| self.cluster.await_member(host)),
+            Step::AwaitAll => self.await_all(host),
             Step::Remove => self.cluster.remove(host),
             Step::Stop => run("stop"),
             Step::Stage => self.stage(host, states),
@@ -83,6 +81,14 @@ impl Deployment<'_> {
             Step::Uninstall => run("uninstall"),
             Step::DeleteData => run("delete_data"),
         }
+    }
+
+    /// Waits until the cluster can do without this host.
+    fn await_all(&self, host: &Host) -> Result<(), Error> {
+        for member in self.inventory.members() {
+            self.cluster.await_member(member)?;
+        }
+        margin::await_others(&self.cluster, self.inventory, host)
     }
 
     fn start(&self, host: &Host) -> Result<(), Error> {

@@ -5,6 +5,7 @@ use kontiki_etcd::api::pb::kontiki::TimeoutsResponse;
 use kontiki_node::client::in_parallel;
 use kontiki_node::datadir::presence::Absence;
 use kontiki_node::observe::advice::findings::missing_data;
+use kontiki_node::observe::advice::metrics::Metrics;
 
 use super::cluster::Writes;
 use super::error::Error;
@@ -24,6 +25,8 @@ pub(super) struct State<'a> {
     pub(super) differences: Vec<String>,
     pub(super) status: Option<StatusResponse>,
     pub(super) timeouts: Option<TimeoutsResponse>,
+    /// `None` unless the member runs.
+    pub(super) metrics: Option<Metrics>,
     pub(super) health: Health,
 }
 
@@ -123,6 +126,7 @@ impl<'a> Deployment<'a> {
                 .as_ref()
                 .and_then(|_| self.cluster.timeouts(host).ok()),
             status,
+            metrics,
             health,
         })
     }

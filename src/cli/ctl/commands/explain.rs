@@ -11,6 +11,7 @@ use kontiki_etcd::api::pb::etcdserverpb::{Member, MemberListRequest, StatusReque
 use kontiki_node::client::{Client, ClientError, in_parallel, shown};
 use kontiki_node::observe::advice::findings::{Facts, Finding, finding};
 use kontiki_node::observe::advice::metrics::Metrics;
+use kontiki_node::observe::advice::survival::{Survival, View};
 use kontiki_stalls::{SECONDS_MAX, Summary};
 use serde_json::{Value, json};
 
@@ -47,7 +48,8 @@ struct Latency {
 
 struct Report {
     endpoint: String,
-    is_connected: bool,
+    /// `None` without a connection.
+    facts: Option<Facts>,
     /// Reasons why the member is not ready.
     problems: Vec<Finding>,
     warnings: Vec<Finding>,
@@ -60,9 +62,10 @@ impl Explain {
         let connected = members
             .into_iter()
             .zip(&reports)
-            .filter(|(_, report)| report.is_connected);
+            .filter(|(_, report)| report.facts.is_some());
         let mut connected: Vec<_> = connected.map(|(member, _)| member).collect();
         let latency = Recordings::fetch(&mut connected, self.seconds.into()).map(Latency::of);
+        let risks = risks(&reports);
         match out.format {
             Format::Simple => {
                 let latency = match &latency {
@@ -70,12 +73,17 @@ impl Explain {
                     None if connected.is_empty() => String::new(),
                     None => NO_RECORDING.to_owned(),
                 };
-                print(reports.iter().map(Report::text).collect::<String>() + &latency)?;
+                let mut text: String = reports.iter().map(Report::text).collect();
+                if !risks.is_empty() {
+                    text += "The cluster depends on single members\n";
+                    text += &lines("warning", &risks);
+                }
+                print(text + &latency)?;
             }
             Format::Json => print_line(
                 reports
                     .iter()
-                    .map(|report| report.json(latency.as_ref()))
+                    .map(|report| report.json(&risks, latency.as_ref()))
                     .collect::<Value>()
                     .to_string(),
             )?,
@@ -91,18 +99,17 @@ impl Explain {
 impl Report {
     fn of(member: &mut Client) -> Report {
         let facts = gather(member);
-        let is_connected = facts.is_ok();
-        let (problems, warnings) = match facts {
+        let (problems, warnings) = match &facts {
             Ok(facts) => {
                 let mut warnings = facts.warnings();
-                warnings.extend(silent_peers(member, &facts));
+                warnings.extend(silent_peers(member, facts));
                 (facts.problems(), warnings)
             }
-            Err(error) => (vec![no_connection(&error)], Vec::new()),
+            Err(error) => (vec![no_connection(error)], Vec::new()),
         };
         Report {
             endpoint: member.endpoint().to_owned(),
-            is_connected,
+            facts: facts.ok(),
             problems,
             warnings,
         }
@@ -114,21 +121,18 @@ impl Report {
         } else {
             "not ready"
         };
-        let mut text = format!("{} is {verdict}\n", self.endpoint);
-        for (kind, findings) in [("problem", &self.problems), ("warning", &self.warnings)] {
-            for Finding { fact, advice } in findings {
-                text += &format!("  {kind}: {}\n    {}\n", shown(fact), shown(advice));
-            }
-        }
-        text
+        format!("{} is {verdict}\n", self.endpoint)
+            + &lines("problem", &self.problems)
+            + &lines("warning", &self.warnings)
     }
 
-    fn json(&self, latency: Option<&Latency>) -> Value {
+    fn json(&self, risks: &[Finding], latency: Option<&Latency>) -> Value {
         json!({
             "endpoint": self.endpoint,
             "ready": self.problems.is_empty(),
             "problems": self.problems,
             "warnings": self.warnings,
+            "cluster_warnings": risks,
             "latency": latency,
         })
     }
@@ -185,6 +189,35 @@ impl Latency {
         }
         text
     }
+}
+
+fn lines(kind: &str, findings: &[Finding]) -> String {
+    let line = |one: &Finding| {
+        format!(
+            "  {kind}: {}\n    {}\n",
+            shown(&one.fact),
+            shown(&one.advice)
+        )
+    };
+    findings.iter().map(line).collect()
+}
+
+/// Returns the losses that would stop a cluster which still has a leader.
+fn risks(reports: &[Report]) -> Vec<Finding> {
+    let all = reports.iter().filter_map(|report| report.facts.as_ref());
+    let views = Vec::from_iter(all.clone().filter_map(|facts| {
+        Some(View {
+            id: facts.own_id()?,
+            metrics: &facts.metrics,
+            serves: facts.serves(),
+        })
+    }));
+    let serving = all
+        .clone()
+        .find(|facts| facts.serves() && !facts.members.is_empty());
+    serving.map_or_else(Vec::new, |facts| {
+        Survival::new(&facts.members, &views).risks(&[])
+    })
 }
 
 fn gather(member: &mut Client) -> Result<Facts, ClientError> {

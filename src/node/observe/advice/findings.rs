@@ -10,6 +10,8 @@ use crate::datadir::presence::{self, Absence};
 const FULL_SHARE: f64 = SPACE_WARNING_PERCENT as f64 / 100.0;
 /// Mean time of a sync above which there is a warning.
 const SLOW_SYNC_SECONDS: f64 = 0.1;
+/// Words with which `/readyz` reports a member without a vote.
+const NO_VOTE: &str = "cannot vote yet";
 
 /// Facts that a member knows without a majority.
 pub struct Facts {
@@ -22,7 +24,7 @@ pub struct Facts {
     pub complaints: Vec<String>,
 }
 
-#[derive(serde::Serialize)]
+#[derive(Debug, serde::Serialize)]
 pub struct Finding {
     pub fact: String,
     pub advice: String,
@@ -45,19 +47,14 @@ impl Facts {
     /// Returns the reasons why the member is not ready.
     #[must_use]
     pub fn problems(&self) -> Vec<Finding> {
-        let mentions = |word| {
-            self.complaints
-                .iter()
-                .any(|complaint| complaint.contains(word))
-        };
         let mut found = Vec::new();
         if self.lacks_leader() {
             found.push(self.no_leader());
         }
-        if mentions("NOSPACE") {
+        if self.mentions("NOSPACE") {
             found.push(self.no_space());
         }
-        if mentions("CORRUPT") {
+        if self.mentions("CORRUPT") {
             found.push(finding(
                 "the alarm CORRUPT is raised: the members do not have the same data",
                 "`alarm list` names the member. Remove it, add it again with an empty directory, and run `alarm disarm`.",
@@ -72,7 +69,7 @@ impl Facts {
                 format!("When it has caught up, run `member promote {id:x}` at a voter."),
             ));
         }
-        if mentions("cannot vote yet") {
+        if self.mentions(NO_VOTE) {
             found.push(finding(
                 "it has no vote yet: its log is being rebuilt, or it has just joined",
                 "Stop no other member until it is ready. Its log says what it waits for.",
@@ -226,6 +223,18 @@ impl Facts {
         )
     }
 
+    /// Returns whether the member follows a leader and votes. An alarm does not prevent that.
+    #[must_use]
+    pub fn serves(&self) -> bool {
+        !self.lacks_leader() && !self.mentions(NO_VOTE)
+    }
+
+    fn mentions(&self, word: &str) -> bool {
+        self.complaints
+            .iter()
+            .any(|complaint| complaint.contains(word))
+    }
+
     #[must_use]
     pub fn lacks_leader(&self) -> bool {
         self.status.as_ref().is_ok_and(|status| status.leader == 0)
@@ -272,13 +281,9 @@ impl Facts {
 
     /// Returns whether a member is the asked member itself, or connected to it. Without metrics all count as connected.
     pub(crate) fn reaches(&self, member: &Member) -> bool {
-        let label = format!("Remote=\"{:x}\"", member.id);
         self.own_id() == Some(member.id)
             || !self.has_pages()
-            || self
-                .metrics
-                .series("etcd_network_active_peers")
-                .any(|(labels, count)| labels.contains(&label) && count > 0.0)
+            || self.metrics.is_connected_to(member.id)
     }
 }
 

@@ -41,6 +41,13 @@ impl Metrics {
         u64::from_str_radix(self.label("etcd_server_id", "server_id")?, 16).ok()
     }
 
+    /// Returns whether the member that has served this page has a connection to a peer.
+    pub(crate) fn is_connected_to(&self, peer: u64) -> bool {
+        let peer = format!("{peer:x}");
+        self.series("etcd_network_active_peers")
+            .any(|(labels, count)| label(labels, "Remote") == Some(&peer) && count > 0.0)
+    }
+
     /// Returns the values of two metrics in the shard in which their ratio is highest.
     #[must_use]
     pub fn highest_ratio(&self, part: &str, whole: &str) -> Option<(f64, f64)> {

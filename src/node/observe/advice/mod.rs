@@ -9,4 +9,5 @@ pub mod findings;
 pub mod histogram;
 pub mod metrics;
 pub(crate) mod shards;
+pub mod survival;
 pub mod timeouts;

@@ -98,6 +98,7 @@ func TestCtlLosesMembers(t *testing.T) {
 	successor.expect(t, "e/", "second")
 	listener.expect(t, "e/", "second")
 	contains(t, awaitOutput(t, "no connection to member m0", all, "explain"), members[0].Address+" is not ready", "Start the member", "member remove")
+	awaitOutput(t, "would stop the cluster", last, "explain")
 	contains(t, awaitOutput(t, " leader ", all, "top", "-n1", "--interval=1ms"), "CALLS/S", "follower", "unknown", "Connection refused")
 
 	members[1].Kill(t)

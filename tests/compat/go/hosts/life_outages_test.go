@@ -21,6 +21,7 @@ var (
 
 // survive causes an outage, checks what still runs, and repairs the cluster as the manual says.
 func (l *life) survive(o outage) {
+	l.checkMargin()
 	cutOff := l.cutLinks(o)
 	victims := l.shuffled(l.hosts)
 	if o.sparesCut {
@@ -81,16 +82,27 @@ func (l *life) survive(o outage) {
 	}
 }
 
+// checkMargin expects that the status notices followers which reach only their leader.
+func (l *life) checkMargin() {
+	leader := l.leaderOf(l.hosts)
+	followers := without(l.hosts, leader)
+	for _, h := range followers {
+		h.cut(without(followers, []*host{h}))
+	}
+	l.awaitStatus("the loss of "+names(leader)+" would stop the cluster", true)
+	for _, h := range followers {
+		h.cut(nil)
+	}
+	l.awaitStatus(" healthy", false)
+}
+
 // cutLinks returns the hosts that it has cut off. They get writes that cannot commit, while the majority serves.
 func (l *life) cutLinks(o outage) []*host {
 	if o.cutCount == 0 {
 		return nil
 	}
 	order := l.shuffled(l.hosts)
-	leader := where(order, func(h *host) bool {
-		status := l.status(h)
-		return status.Leader == status.Header.MemberId
-	})
+	leader := l.leaderOf(order)
 	if order = without(order, leader); o.cutsLeader {
 		order = append(leader, order...)
 	}
@@ -110,6 +122,13 @@ func (l *life) cutLinks(o outage) []*host {
 		l.serve(majority)
 	}
 	return minority
+}
+
+func (l *life) leaderOf(hosts []*host) []*host {
+	return where(hosts, func(h *host) bool {
+		status := l.status(h)
+		return status.Leader == status.Header.MemberId
+	})
 }
 
 func (l *life) strike(victims []*host, kind loss, disk string) {

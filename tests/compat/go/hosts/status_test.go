@@ -102,3 +102,50 @@ func TestAgeOfSnapshots(t *testing.T) {
 		})
 	}
 }
+
+// TestMargin: the status fails if one loss would stop the cluster or an application. Only the restart that would stop the
+// cluster is rejected, and a planned replacement only warns.
+func TestMargin(t *testing.T) {
+	hosts := bootHosts(t, 4)
+	s, app := newSite(t, hosts[:3]), hosts[3]
+	s.more = "clients: [{name: app, address: " + app.address + "}]"
+	printed := s.once()
+	s.awaitStatus("the gateway serves", false)
+
+	app.cut(hosts[1:3])
+	s.awaitStatus("the loss of m0 would cut off the gateway on app, which does not reach", true)
+	// Only m0 reaches both other members, so it must lead.
+	hosts[1].cut(hosts[2:3])
+	hosts[2].cut(hosts[1:2])
+	client := s.connect(hosts[0])
+	member.Await(t, func() (err error) {
+		id := member.Must(client.Status(t.Context(), hosts[0].clientURL())).Header.MemberId
+		for _, h := range s.hosts {
+			if _, err = s.connect(h).MoveLeader(t.Context(), id); err == nil {
+				break
+			}
+		}
+		return err
+	})
+	const risk = "the loss of m0 would stop the cluster: m"
+	s.awaitStatus(risk, true)
+	contains(t, member.Must(s.shell(printed, "kontiki explain --cluster")), risk)
+	s.retired = hosts[:1]
+	s.awaitStatus("the removal of the retired hosts would stop", true)
+	s.fails("the removal of the retired hosts would stop", "--patience", "5")
+	s.retired = nil
+	pid, followerPid := hosts[0].pid(), hosts[1].pid()
+	s.fails(risk, "--restart", "--patience", "15")
+	if hosts[0].pid() != pid || hosts[1].pid() == followerPid {
+		t.Fatal("exactly the followers must restart")
+	}
+
+	// The gateway still reaches only m0.
+	hosts[1].cut(nil)
+	hosts[2].cut(nil)
+	s.once("--restart")
+	app.cut(nil)
+	hosts[2].lose()
+	s.retired = hosts[2:3]
+	s.awaitStatus("--apply completes the inventory's replacement", false)
+}
