@@ -14,6 +14,7 @@ use std::process::ExitStatus;
 use kontiki_engine::base::timeouts::{FixedTimeouts, TimeoutPolicy};
 use kontiki_node::client::{Client, in_parallel};
 use kontiki_node::observe::advice::conclusion::{Conclusion, Present};
+use kontiki_node::observe::advice::failover::Failover;
 use kontiki_node::observe::advice::metrics::Metrics;
 use kontiki_node::observe::advice::timeouts::Delays;
 
@@ -78,8 +79,16 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
         text::print(&pages, &delays, stalls.as_deref(), advice.as_ref());
     }
     let advice = advice.ok_or(Error::TooSlow)?;
-    let present = Present::read(&Vec::from_iter(pages.iter().map(|(_, page)| page)));
-    let estimate = Conclusion::new(present.as_ref(), &advice, delays.lacks_samples());
+    let all = Vec::from_iter(pages.iter().map(|(_, page)| page));
+    let learners = all
+        .iter()
+        .filter(|page| page.of_root("etcd_server_is_learner") == Some(1));
+    let failover = Failover::read(
+        &all,
+        &Vec::from_iter(learners.filter_map(|page| page.member_id())),
+    );
+    let present = Present::read(&all);
+    let estimate = Conclusion::new(present.as_ref(), &advice, &failover, delays.lacks_samples());
     let measured = arguments.experiment.run(present.as_ref(), &advice, flags)?;
     let fixed = FixedTimeouts::new(advice.heartbeat_ms, advice.election_ms);
     let policy = TimeoutPolicy::Fixed(fixed.expect("an advice is valid"));

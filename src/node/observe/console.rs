@@ -13,6 +13,7 @@ use kontiki_stalls::{Id, SECONDS_MAX, Timeline};
 use serde_json::{Value, json};
 
 use super::advice::conclusion::{Conclusion, Present};
+use super::advice::failover::Failover;
 use super::advice::findings::Facts;
 use super::advice::histogram::Histogram;
 use super::advice::metrics::Metrics as Series;
@@ -82,7 +83,7 @@ impl Console {
             "election_ms": self.election_timeout.as_millis() as u64,
             "adapted_election_ms": root.timeouts.election_ms,
             "timeout_source": root.timeouts.source.to_string(),
-            "delays": delays(&facts.metrics, own),
+            "delays": delays(&facts, own),
             "elections": self.elections(),
             "history": gathered.wants_history.then(|| history(&facts, metrics)),
             "sample": metrics.last_second(),
@@ -161,7 +162,8 @@ fn history(facts: &Facts, metrics: &Metrics) -> Value {
 }
 
 /// Returns the table and the conclusion of `kontiki tune` for this member alone.
-fn delays(series: &Series, own: MemberId) -> Value {
+fn delays(facts: &Facts, own: MemberId) -> Value {
+    let series = &facts.metrics;
     let mut delays = Delays::default();
     delays.add_links(series, str::to_owned);
     delays.add_disk(series, own.to_string());
@@ -175,8 +177,11 @@ fn delays(series: &Series, own: MemberId) -> Value {
     // A former leader still has histograms, but `tune` follows the recent delays of the present leader.
     let advice = delays.recent.as_ref().and_then(|_| delays.advice());
     let present = Present::read(&[series]);
-    let conclusion =
-        advice.map(|advice| Conclusion::new(present.as_ref(), &advice, delays.lacks_samples()));
+    let learners = facts.members.iter().filter(|member| member.is_learner);
+    let failover = Failover::read(&[series], &Vec::from_iter(learners.map(|member| member.id)));
+    let conclusion = advice.map(|advice| {
+        Conclusion::new(present.as_ref(), &advice, &failover, delays.lacks_samples())
+    });
     json!({
         "links": rows(&delays.links),
         "disks": rows(&delays.disks),

@@ -6,6 +6,7 @@ use kontiki_engine::base::advice::{Advice, WINDOW_MINUTES};
 use kontiki_engine::base::timeouts::TimeoutSource;
 
 use super::choice::{Alternative, is_clearly_faster, present_name};
+use super::failover::Failover;
 use super::metrics::Metrics;
 
 /// Timeouts in force, and the elections under them.
@@ -82,11 +83,14 @@ impl Present {
             || (is_adaptive && lacks_samples)
     }
 
-    fn describe(&self) -> String {
+    fn describe(&self, failover: &Failover) -> String {
         let leader_seconds = self.leader_seconds;
-        let ms = match self.has_unequal_flags() {
-            true => format!("{} to {}", self.election_ms, self.longest_ms),
-            false => self.election_ms.to_string(),
+        let (ms, longest_ms) = match self.has_unequal_flags() {
+            true => (
+                format!("{} to {}", self.election_ms, self.longest_ms),
+                self.longest_ms,
+            ),
+            false => (self.election_ms.to_string(), self.election_ms),
         };
         let name = present_name(&self.source, &ms);
         let elections = match leader_seconds {
@@ -94,24 +98,31 @@ impl Present {
             _ if !self.has_timed_out => format!("no election in the last {leader_seconds} s"),
             _ => format!("last election {leader_seconds} s ago"),
         };
-        format!("{name} (failover in about {ms} ms, {elections})")
+        let failover = failover.text([self.election_ms, longest_ms]);
+        format!("{name} ({failover}, {elections})")
     }
 }
 
 impl Conclusion {
     #[must_use]
-    pub fn new(present: Option<&Present>, advice: &Advice, lacks_samples: bool) -> Conclusion {
+    pub fn new(
+        present: Option<&Present>,
+        advice: &Advice,
+        failover: &Failover,
+        lacks_samples: bool,
+    ) -> Conclusion {
         let election_ms = advice.election_ms;
         let advised = Alternative {
             heartbeat_ms: advice.heartbeat_ms,
             election_ms,
             cost: format!(
-                "failover in about {election_ms} ms, no spurious election at the measured delays"
+                "{}, no spurious election at the measured delays",
+                failover.text([election_ms; 2])
             ),
         };
         let keeps = present.is_some_and(|present| present.is_kept(advice, lacks_samples));
         let is_advised = present.is_some_and(|present| present.election_ms == election_ms);
-        let sentence = match present.map(Present::describe) {
+        let sentence = match present.map(|present| present.describe(failover)) {
             None => format!(
                 "Start the members with `{}` ({}); they do not report their present timeouts.",
                 advised.flags(),

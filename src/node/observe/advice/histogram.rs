@@ -8,6 +8,7 @@ use super::metrics::{Metrics, label};
 pub struct Histogram {
     /// Upper bounds in seconds, ascending, each with the number of all samples up to it.
     buckets: Vec<(f64, u64)>,
+    sum_seconds: Option<f64>,
 }
 
 impl Histogram {
@@ -25,6 +26,10 @@ impl Histogram {
                 .buckets
                 .push((bound, count));
         }
+        for (labels, seconds) in page.series(&format!("{metric}_sum")) {
+            let peer = label(labels, "To").unwrap_or("");
+            histograms.entry(peer).or_default().sum_seconds = Some(seconds);
+        }
         histograms.retain(|_, histogram| histogram.count() > 0);
         histograms
     }
@@ -32,6 +37,12 @@ impl Histogram {
     #[must_use]
     pub fn count(&self) -> u64 {
         self.buckets.last().map_or(0, |&(_, count)| count)
+    }
+
+    /// Returns the mean, but at most the bound of the median's bucket. Buckets are coarse, and stalls raise the mean.
+    pub(super) fn typical_ms(&self) -> f64 {
+        let mean_ms = self.sum_seconds.map(|sum| sum * 1e3 / self.count() as f64);
+        self.quantile_ms(0.5).min(mean_ms.unwrap_or(f64::INFINITY))
     }
 
     /// Returns the upper bound of the bucket with this quantile.

@@ -5,6 +5,7 @@
 
 mod choice;
 pub mod conclusion;
+pub mod failover;
 pub mod findings;
 pub mod histogram;
 pub mod metrics;

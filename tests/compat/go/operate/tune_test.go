@@ -206,6 +206,14 @@ func awaitLeader(t *testing.T, members []*member.Member) (leader *member.Member)
 	return leader
 }
 
+// TestTuneWithDistantMember: the estimate of a failover includes the round trips of the majority without the leader.
+func TestTuneWithDistantMember(t *testing.T) {
+	t.Parallel()
+	const link = "etcd_network_peer_round_trip_time_seconds"
+	url := serveDelays(t, "adaptive", 250, 1, 60, 1, link+`_bucket{To="b",le="0.4096"} 1000`, link+`_sum{To="b"} 280`)
+	prints(t, "now 250 ms (failover in about 1370 ms", member.Subject(t).Binary, "tune", "--endpoints", url)
+}
+
 // TestTuneUnequalFlags: one member with the advised timeout does not hide the long timeout of another.
 func TestTuneUnequalFlags(t *testing.T) {
 	t.Parallel()
@@ -253,7 +261,8 @@ func TestTuneJSON(t *testing.T) {
 func serveDelays(t *testing.T, source string, timeout, syncMs, seconds, leaders int, more ...string) string {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprintf(w, `etcd_disk_wal_fsync_duration_seconds_bucket{le="+Inf"} 1
-etcd_network_peer_round_trip_time_seconds_bucket{To="a",le="+Inf"} 1
+etcd_network_peer_round_trip_time_seconds_bucket{To="a",le="0.0002"} 1
+etcd_network_peer_round_trip_time_seconds_bucket{To="b",le="0.0002"} 1
 kontiki_peer_retransmission_milliseconds 20
 kontiki_quorum_round_trip_usual_microseconds 200
 kontiki_quorum_round_trip_longest_microseconds 900
