@@ -9,6 +9,7 @@ mod host;
 mod latency;
 pub(crate) mod machine;
 mod member;
+mod merge;
 mod optimum;
 mod steady;
 mod tail;
@@ -536,54 +537,6 @@ impl RunResult {
             _ => saved
                 .iter()
                 .find(|old| old.workload.summary == self.workload.summary),
-        }
-    }
-
-    /// Appends a later run. Times and counts add up, and its seconds follow those of this run. Label, command and
-    /// target stay.
-    pub fn append(&mut self, next: &RunResult) {
-        let offset = self.duration.as_secs_f64().ceil() as u32;
-        self.duration += next.duration;
-        for operation in &next.operations {
-            let mut shifted = operation.clone();
-            for interval in &mut shifted.series {
-                interval.second = interval.second.saturating_add(offset);
-            }
-            match self
-                .operations
-                .iter_mut()
-                .find(|own| own.name == shifted.name)
-            {
-                Some(own) => own.merge(&shifted),
-                None => self.operations.push(shifted),
-            }
-        }
-        for server in &next.servers {
-            match self.servers.iter_mut().find(|own| own.name == server.name) {
-                Some(own) => {
-                    own.cpu = own.cpu.plus(server.cpu);
-                    own.rss_bytes = own.rss_bytes.max(server.rss_bytes);
-                }
-                None => self.servers.push(server.clone()),
-            }
-        }
-        if let Some(parts) = &next.parts {
-            self.parts.get_or_insert_default().add(parts);
-        }
-        member::append(&mut self.members, &next.members, f64::from(offset));
-        self.generator = self.generator.plus(next.generator);
-        self.host = self.host.zip(next.host).map(|(own, next)| own.plus(next));
-        if self.tail.is_some() || next.tail.is_some() {
-            self.tail
-                .get_or_insert_default()
-                .append(next.tail.as_ref(), f64::from(offset));
-        }
-        let both = self.steady.as_ref().zip(next.steady.as_ref());
-        self.steady = both.map(|(own, next)| own.plus(next));
-        self.steps.extend(next.steps.iter().cloned());
-        self.notes.extend(next.notes.iter().cloned());
-        if self.partial.is_none() {
-            self.partial.clone_from(&next.partial);
         }
     }
 }

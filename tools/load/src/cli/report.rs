@@ -23,7 +23,7 @@ pub(super) struct Arguments {
     /// Each is a file of --json, or a directory of --out.
     #[arg(required = true)]
     files: Vec<PathBuf>,
-    /// Adds all runs up, as if they had been one. They must have the same target.
+    /// Adds all runs up, as if they had been one. They must have the same target. Time in which runs overlap counts once.
     #[arg(long)]
     merge: bool,
     #[command(flatten)]
@@ -64,9 +64,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     if arguments.merge {
         let warning = check_same_target(&runs)?;
         runs[0].notes.extend(warning);
-        for run in runs.split_off(1) {
-            runs[0].append(&run);
-        }
+        runs = Vec::from_iter(RunResult::merge(runs));
     }
     arguments.outputs.deliver(runs)?;
     Ok(ExitCode::SUCCESS)

@@ -52,8 +52,13 @@ impl MemberResult {
     }
 }
 
-/// Adds the members of a run that begins `offset_seconds` later.
-pub(super) fn append(members: &mut Vec<MemberResult>, later: &[MemberResult], offset_seconds: f64) {
+/// Adds the members of a run that begins `offset_seconds` later. Known members have readings for its first `overlap_seconds`.
+pub(super) fn append(
+    members: &mut Vec<MemberResult>,
+    later: &[MemberResult],
+    offset_seconds: f64,
+    overlap_seconds: f64,
+) {
     for mut next in later.iter().cloned() {
         for reading in &mut next.readings {
             reading.at_seconds += offset_seconds;
@@ -63,6 +68,10 @@ pub(super) fn append(members: &mut Vec<MemberResult>, later: &[MemberResult], of
             continue;
         };
         own.requests.merge(&next.requests);
+        if overlap_seconds > 0.0 && !own.readings.is_empty() {
+            next.readings
+                .retain(|reading| reading.at_seconds > offset_seconds + overlap_seconds);
+        }
         own.readings.extend(next.readings);
         if own.role != next.role {
             MemberResult::CHANGED.clone_into(&mut own.role);

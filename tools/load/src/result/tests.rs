@@ -198,6 +198,32 @@ fn runs_append() {
     assert!(all.partial.is_some(), "half of it is still partial");
 }
 
+// Goal: merged runs count their common time and the servers' costs once, and leave pauses out.
+#[test]
+fn overlapping_runs_merge() {
+    let check = |starts: &[u64], seconds: u64, counts: &[u64]| {
+        let starting = |second: &u64| RunResult {
+            started: run().started + Duration::from_secs(*second),
+            ..run()
+        };
+        let all = RunResult::merge(starts.iter().map(starting).collect()).expect("runs");
+        assert_eq!(all.duration, Duration::from_secs(seconds));
+        let series = all.operations[0].series.iter();
+        assert_eq!(
+            Vec::from_iter(series.map(|own| own.count() / 1_000)),
+            counts
+        );
+        let cpu_ms = all.server_cpu().expect("watched").total().as_secs_f64() * 1e3;
+        assert_eq!(cpu_ms.round(), 40.0 * seconds as f64);
+        let has_note = all.notes.iter().any(|note| note.contains("overlap"));
+        assert_eq!(has_note, counts.contains(&2));
+    };
+    check(&[0, 0], 3, &[2, 2, 2]);
+    check(&[2, 0], 5, &[1, 1, 2, 1, 1]);
+    check(&[0, 3], 6, &[1; 6]);
+    check(&[61, 0, 60], 7, &[1, 1, 1, 1, 2, 2, 1]);
+}
+
 // Goal: bounds hold: seconds, error codes and the length of a message.
 #[test]
 fn everything_is_bounded() {
