@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use crate::experiment::{Found, Outcome};
 use crate::flags::Failure;
-use crate::output::write_to;
+use crate::output::{note, write_to};
 use crate::report::{Report, csv, hlog, pairs, runs};
 use crate::result::{ResultFile, RunResult, write_whole};
 
@@ -99,6 +99,13 @@ impl Outputs {
             false => write_to(&mut to, &report.to_summary()),
         };
         self.make_directory()?;
+        let is_used = |out: &&PathBuf| out.join("summary.txt").exists();
+        if let Some(out) = self.out.as_ref().filter(is_used) {
+            note(format_args!(
+                "note: replacing the earlier results in {}",
+                out.display()
+            ));
+        }
         let files: [(&Option<PathBuf>, &str, Content<'_>); 4] = [
             (&None, "summary.txt", &|| text.clone()),
             (&self.json, json_file, json),

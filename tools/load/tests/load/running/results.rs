@@ -96,7 +96,17 @@ fn saved_results_are_not_overwritten() {
         contains(&exits(1, &mut cluster.load(line)), "would overwrite");
     }
     assert_eq!(cluster.read("saved/result.json"), saved);
-    exits(0, &mut cluster.load("report saved/result.json --out saved"));
+    for (out, replaces) in [("saved", true), ("fresh", false)] {
+        let text = exits(
+            0,
+            &mut cluster.load(&format!("report saved/result.json --out {out}")),
+        );
+        assert_eq!(
+            text.contains("replacing the earlier results"),
+            replaces,
+            "{text}"
+        );
+    }
 }
 
 /// Goal: a load within any one shard gives a record that passes the check, also on existing keys.
