@@ -9,6 +9,7 @@ use kontiki_engine::raft::Body;
 use kontiki_engine::shard::Shard;
 use kontiki_engine::shard::activity::{Job, Kind};
 use kontiki_engine::shard::event::{Event, PeerMessage};
+use kontiki_engine::wal::SegmentSequence;
 use kontiki_stalls::{Cause, Id, Leadership, Stall};
 
 use crate::io::stalls::{self, Report, STALL_MIN};
@@ -97,8 +98,11 @@ impl Waits {
         }
         let (raft, last) = (shard.raft(), shard.raft().last_index());
         self.follow_leader(shard, begin);
-        let since = self.disk.follow(shard.log().durable_index(), last, begin);
-        report(shard, Cause::Disk, None, since, begin);
+        // The creation of a new log fills a whole segment, which says nothing about syncs.
+        if shard.log().next_segment() > SegmentSequence(1) {
+            let since = self.disk.follow(shard.log().durable_index(), last, begin);
+            report(shard, Cause::Disk, None, since, begin);
+        }
         for (id, probe) in &mut self.followers {
             let matched = raft.progress(*id).map_or(last, |progress| progress.matched);
             report(

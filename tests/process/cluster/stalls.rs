@@ -41,3 +41,20 @@ fn a_paused_leader_is_named() {
             .ok_or(text)
     });
 }
+
+/// Goal: the creation of a new member's log is no stall of its disk.
+#[test]
+fn a_new_log_is_no_stall() {
+    // On a busy machine, a sync may wait for a CPU.
+    wait_for(|| {
+        let mut group = Group::prepare("new-log", 1, &[]);
+        group.start_missing();
+        group.ctl(0, "put k v")?;
+        let page = wait_for(|| {
+            let page = group.page(0, "/debug/stalls");
+            let is_recorded = page.contains("\"voters\"");
+            is_recorded.then_some(page).ok_or("no leader is recorded")
+        });
+        (!page.contains("\"disk\"")).then_some(()).ok_or(page)
+    });
+}
