@@ -16,7 +16,11 @@ import (
 func TestDebianPackage(t *testing.T) {
 	t.Parallel()
 	kind, root := member.Subject(t), t.TempDir()
-	made := member.Must(exec.Command("../../../../tools/deploy/make-deb", kind.Binary, t.TempDir()).Output())
+	// The layout of make-archive, which would need a build of its own.
+	made := member.Must(exec.Command("sh", "-ec", `mkdir -p "$1/k/bin" "$1/k/share/doc/kontiki"
+		ln -s "$0" "$0-load" "$1/k/bin"; echo 'glibc (= 2.36-9)' >"$1/k/share/doc/kontiki/built-using"
+		tar --create --gzip --file "$1/k.tar.gz" -C "$1" k; ../../../../tools/deploy/make-deb "$1/k.tar.gz" "$1"`, kind.Binary, t.TempDir()).Output())
+	prints(t, "glibc (= 2.36-9)", "dpkg-deb", "--field", strings.TrimSpace(string(made)), "Built-Using")
 	dpkg := func(action, what string) {
 		prints(t, "kontiki", "dpkg", "--root", root, "--log", root+"/dpkg.log", "--force-depends,script-chrootless", action, what)
 	}
