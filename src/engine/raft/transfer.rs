@@ -299,6 +299,16 @@ impl Raft {
         }
     }
 
+    /// Returns whether a follower has the whole log durable, or has just made more of it durable. A follower with a hung
+    /// disk still responds, and lacks only a few entries under a light load.
+    #[must_use]
+    pub fn is_syncing(&self, id: MemberId) -> bool {
+        self.leading.progress.get(&id).is_some_and(|progress| {
+            progress.matched == self.terms.last_index()
+                || self.now.since(progress.matched_at) < self.disk_timeout() / 2
+        })
+    }
+
     /// Returns the number of entries that a follower has not acknowledged; zero if the member is no follower.
     #[must_use]
     pub fn lag(&self, of: MemberId) -> u64 {

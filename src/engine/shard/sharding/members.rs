@@ -201,6 +201,7 @@ impl Shard {
             0
         };
         if now.since(since) >= self.raft.timeout_ceiling() * (BALANCE_TIMEOUTS << doublings)
+            && self.raft.is_syncing(to)
             && self.raft.transfer_leader(Some(to), now).is_ok()
         {
             *successor = None;

@@ -7,6 +7,7 @@ use kontiki_engine::keyspace::auth::Change;
 use kontiki_engine::raft::Body;
 use kontiki_engine::shard::event::{Event, LeaseRequest, Notice, PeerMessage, Request};
 
+use crate::driver::put;
 use crate::failover::has_entries;
 use crate::group::Group;
 use crate::prefixes::{Groups, grant, leased};
@@ -90,6 +91,25 @@ fn priority_needs_a_fit_member() {
     groups.root.cut_off.clear();
     groups.run(10 * TIMEOUT);
     assert_eq!(groups.prefix.leader(), MemberId(1));
+}
+
+/// Goal: the spread of leaders offers no leadership to a member with a hung disk. Writes would wait for that transfer.
+#[test]
+fn spread_waits_for_a_working_disk() {
+    let mut groups = Groups::settled(3, |_| {});
+    let (other, hung) = (groups.root.leader(), groups.prefix.leader());
+    groups.prefix.member(hung).disk_hangs = true;
+    for step in 0..300 {
+        groups.prefix.ask(other, put("p", "v"));
+        groups.run(TIMEOUT / 10);
+        let mut members = groups.prefix.members.values();
+        let is_offered = members.any(|one| one.shard.raft().transfer_target() == Some(hung));
+        assert!(!is_offered, "step {step}");
+    }
+    assert_ne!(groups.prefix.leader(), hung);
+    groups.prefix.member(hung).disk_hangs = false;
+    groups.run(5 * TIMEOUT);
+    assert_eq!(groups.prefix.leader(), hung);
 }
 
 /// Goal: a leader also hands over if its replica of the root shard gets heartbeats, but no entries.
