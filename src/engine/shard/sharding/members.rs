@@ -202,6 +202,8 @@ impl Shard {
         };
         if now.since(since) >= self.raft.timeout_ceiling() * (BALANCE_TIMEOUTS << doublings)
             && self.raft.is_syncing(to)
+            // An election needs up to four syncs.
+            && self.storage.sync.last_commit < self.raft.disk_timeout() / 4
             && self.raft.transfer_leader(Some(to), now).is_ok()
         {
             *successor = None;

@@ -93,21 +93,41 @@ fn priority_needs_a_fit_member() {
     assert_eq!(groups.prefix.leader(), MemberId(1));
 }
 
-/// Goal: the spread of leaders offers no leadership to a member with a hung disk. Writes would wait for that transfer.
+/// Goal: the spread of leaders waits for a hung disk, and after a slow sync of all disks. Writes would wait for its
+/// transfer.
 #[test]
-fn spread_waits_for_a_working_disk() {
+fn spread_waits_for_working_disks() {
     let mut groups = Groups::settled(3, |_| {});
     let (other, hung) = (groups.root.leader(), groups.prefix.leader());
+    let run = |groups: &mut Groups, ticks, writes: bool| {
+        for _ in 0..ticks {
+            if writes {
+                groups.prefix.ask(other, put("p", "v"));
+            }
+            groups.run(TIMEOUT / 10);
+            let mut members = groups.prefix.members.values();
+            assert!(!members.any(|one| one.shard.raft().transfer_target() == Some(hung)));
+        }
+    };
+    let hang_all = |groups: &mut Groups, hangs| {
+        let members = groups.prefix.members.values_mut();
+        members.for_each(|one| one.disk_hangs = hangs);
+    };
     groups.prefix.member(hung).disk_hangs = true;
-    for step in 0..300 {
-        groups.prefix.ask(other, put("p", "v"));
-        groups.run(TIMEOUT / 10);
-        let mut members = groups.prefix.members.values();
-        let is_offered = members.any(|one| one.shard.raft().transfer_target() == Some(hung));
-        assert!(!is_offered, "step {step}");
-    }
+    run(&mut groups, 300, true);
+    run(&mut groups, 20, false);
     assert_ne!(groups.prefix.leader(), hung);
-    groups.prefix.member(hung).disk_hangs = false;
+
+    hang_all(&mut groups, true);
+    run(&mut groups, 1, true);
+    run(&mut groups, 7, false);
+    hang_all(&mut groups, false);
+    run(&mut groups, 1, false);
+    hang_all(&mut groups, true);
+    run(&mut groups, 4, false);
+
+    hang_all(&mut groups, false);
+    groups.prefix.ask(other, put("p", "v"));
     groups.run(5 * TIMEOUT);
     assert_eq!(groups.prefix.leader(), hung);
 }
