@@ -10,7 +10,7 @@ mod budgets;
 mod certificates;
 mod damaged_files;
 mod follow;
-mod group;
+pub(crate) mod group;
 mod host_memory;
 mod in_memory;
 mod leaders;

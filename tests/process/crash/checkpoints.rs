@@ -9,6 +9,7 @@ use kontiki_harness::client::{Client, block_on};
 use kontiki_harness::messages::{COMPACT, CompactionRequest, CompactionResponse};
 use kontiki_harness::server::{Server, ServerOptions};
 
+use crate::cluster::group::eventually;
 use crate::crash::{Scratch, program, put, read};
 
 /// Size of a value.
@@ -133,14 +134,15 @@ fn the_log_stops_growing() {
 /// Goal: while the log is complete, a damaged checkpoint costs only time. It is named, and the next one replaces it.
 #[test]
 fn the_log_replaces_a_damaged_checkpoint() {
+    // Far less than a segment.
+    const PUTS_MAX: u32 = 32;
     let scratch = Scratch::new("damaged");
     let mut options = options(&scratch);
     options.extra = vec![format!("--checkpoint-payload-bytes={}", 1024 * 1024)];
     let write = async |until: fn(&[PathBuf], &[PathBuf]) -> bool| {
         let client = connect(&options).await;
         let before = checkpoints(&options.data_dir);
-        // Far less than a segment.
-        for number in 0..32_u32 {
+        for number in 0..PUTS_MAX {
             let value = vec![number as u8; VALUE_BYTES];
             put(&client, &number.to_be_bytes(), value)
                 .await
@@ -149,7 +151,9 @@ fn the_log_replaces_a_damaged_checkpoint() {
                 return number;
             }
         }
-        panic!("no checkpoint was taken");
+        // On a busy machine, the checkpoint's thread may finish after the last put.
+        eventually(|| until(&before, &checkpoints(&options.data_dir)));
+        PUTS_MAX - 1
     };
     let server = Server::start(&options).expect("a start");
     let last = block_on(write(|_, now| !now.is_empty()));
