@@ -12,7 +12,7 @@
 //! The suspended leader keeps its log and all its state of the term. So to consensus it is a leader whose messages were
 //! lost, and safety does not depend on the pre-votes. They only show that a majority is reachable in both directions.
 //!
-//! A leader whose links stall again and again would keep a term in which it mostly cannot serve. So resumptions are rare.
+//! A member resumes at most once in ten election timeouts. Otherwise repeated stalls would keep a leader that cannot serve.
 
 use std::collections::BTreeSet;
 

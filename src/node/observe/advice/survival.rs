@@ -151,7 +151,7 @@ impl<'a> Survival<'a> {
         ))
     }
 
-    /// Names the voters whose loss leaves a set of serving voters that is harmful.
+    /// Names the critical voters among `lost`. For each loss, `is_harmful` gets the voters that would still serve.
     fn critical<'v>(
         &'v self,
         lost: impl Iterator<Item = &'v Voter<'v>>,
