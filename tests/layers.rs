@@ -44,7 +44,7 @@ const LEVELS: &[(&str, &[&[&str]])] = &[
             &["io"],
             &["budget", "datadir"],
             &["driver", "tls", "wire"],
-            &["client", "config", "observe", "transport"],
+            &["config", "observe", "transport"],
             &["calls", "logging", "offline"],
             &["web"],
             &["gateway", "rpc"],
@@ -79,11 +79,7 @@ const OWNERS: &[(&str, &str, &[&str])] = &[
     ("node", "glommio", &["io/scheduler.rs"]),
     ("node", "io_uring", &["io/reactor/ring.rs", "io/backend.rs"]),
     ("node", "hyper", &["rpc/"]),
-    (
-        "node",
-        "kontiki_http2",
-        &["rpc/", "wire/", "client/", "calls/relay/"],
-    ),
+    ("node", "kontiki_http2", &["rpc/", "wire/", "calls/relay/"]),
 ];
 
 /// Returns the violations in `source`, the file at `path` below `src`.

@@ -8,13 +8,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
+use kontiki_client::tls::ClientFiles;
 use kontiki_engine::base::url::Url;
 use kontiki_node::config::{EXIT_USAGE, LogFormat, LogLevel, LogOutput, LogSettings, tidy_list};
 use kontiki_node::gateway::{self, ADDRESSES_MAX, Settings};
 use kontiki_node::io::dns::look_up_srv;
 use kontiki_node::io::{heap, hosts};
 use kontiki_node::logging;
-use kontiki_node::tls::ClientFiles;
 
 use crate::connect::flags::{duration, plain_endpoint};
 use crate::terminal::output::{exit, fail, finish};

@@ -6,9 +6,9 @@ use std::io::{self, IsTerminal as _};
 use std::path::Path;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
+use kontiki_client::{self as client, Client, ClientError, Settings};
 use kontiki_engine::base::limits::CLIENT_CALL_TIME_MAX;
 use kontiki_engine::raft::ReadMode;
-use kontiki_node::client::{self, Client, ClientError, Settings};
 use kontiki_node::config::{ConfigError, Given, Login, Place, Url};
 
 use crate::connect::flags::Flags;

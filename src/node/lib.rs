@@ -8,8 +8,8 @@
 //! rpc       gateway                      connections of clients | the TCP gateway, a process of its own
 //! web                                    HTTP paths
 //! calls     offline     logging          gRPC calls | data of a stopped member | log lines
-//! observe   client   config   transport  metrics and audit | blocking client | flags | connections of members
-//! driver    tls      wire                turns of a shard | certificates | buffered sockets and gRPC's framing
+//! observe   config   transport           metrics and audit | flags | connections of members
+//! driver    tls      wire                turns of a shard | handshakes | buffered sockets and gRPC's framing
 //! datadir   budget                       identity, log and checkpoints as files | memory of clients
 //! io                                     pinned cores, mailboxes, sockets, clock
 //! ```
@@ -25,7 +25,6 @@ mod calls;
 pub mod logging;
 pub mod offline;
 
-pub mod client;
 pub mod config;
 pub mod observe;
 pub mod transport;
@@ -41,3 +40,5 @@ pub mod io;
 
 pub mod commit;
 pub mod limits;
+
+pub use kontiki_client as client;

@@ -5,12 +5,12 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use kontiki_client::{Client, ClientError, Request as _, TICK, now};
 use kontiki_etcd::api::maintenance::{SnapshotRequest, SnapshotResponse};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::pb::kontiki::{Shard, ShardsRequest};
 use kontiki_etcd::api::status::Code;
 use kontiki_etcd::backup::bbolt::{self, FileError};
-use kontiki_node::client::{Client, ClientError, Request as _, TICK, now};
 use kontiki_node::datadir::checkpoint::PacedFile;
 use kontiki_node::datadir::private;
 use kontiki_node::io::random::random_u64;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kontiki_node::client::{Client, in_parallel};
+use kontiki_client::{Client, in_parallel};
 
 use crate::terminal::failure::{Failure, Outcome};
 

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use clap::builder::BoolishValueParser;
 use clap::{Arg, Args, Command, FromArgMatches, Parser, ValueEnum};
-use kontiki_node::client::{Client, KeepAlive, Settings};
+use kontiki_client::tls::ClientFiles;
+use kontiki_client::{Client, KeepAlive, Settings};
 use kontiki_node::config::{ClientAccess, Kind, Login, Value, ValueError, tidy_list};
 use kontiki_node::io::dns::look_up_srv;
-use kontiki_node::tls::ClientFiles;
 
 use super::cobra;
 use crate::terminal;

@@ -1,7 +1,7 @@
 //! Fetches the recordings of a cluster's members.
 
+use kontiki_client::{Client, in_parallel, now};
 use kontiki_etcd::api::pb::etcdserverpb::MemberListRequest;
-use kontiki_node::client::{Client, in_parallel, now};
 use kontiki_node::io::stalls::micros;
 use kontiki_stalls::{Id, Recording, Timeline};
 

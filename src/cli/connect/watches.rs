@@ -1,12 +1,12 @@
 //! Watches on one stream. When its member fails or has no leader, they go on at the next endpoint, after their last
 //! event.
 
+use kontiki_client::{CallError, Client, ClientError, Request, TICK, now, pause};
 use kontiki_etcd::api::pb::etcdserverpb::watch_request::RequestUnion;
 use kontiki_etcd::api::pb::etcdserverpb::{
     WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use kontiki_etcd::api::status;
-use kontiki_node::client::{CallError, Client, ClientError, Request, TICK, now, pause};
 
 use crate::terminal::failure::{Failure, Outcome};
 

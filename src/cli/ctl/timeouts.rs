@@ -3,11 +3,11 @@
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use kontiki_client::{Client, in_parallel};
 use kontiki_engine::base::timeouts::{FixedTimeouts, TimeoutPolicy, TimeoutSource};
 use kontiki_engine::shard::event::Refusal;
 use kontiki_etcd::api::pb::kontiki::{TimeoutsRequest, TimeoutsResponse};
 use kontiki_etcd::api::timeouts;
-use kontiki_node::client::{Client, in_parallel};
 use serde_json::{Value, json};
 
 use super::output::{Format, Table};

@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use kontiki_client::metrics::Metrics;
+use kontiki_client::tls::ClientFiles;
+use kontiki_client::{Client, ClientError, Request, Retry, Unstarted, now, page, shown};
 use kontiki_engine::keyspace::auth::AuthError;
 use kontiki_engine::shard::event::{MigrationRefusal, Refusal};
 use kontiki_etcd::api::pb::etcdserverpb::{self as pb, Member};
@@ -9,10 +12,7 @@ use kontiki_etcd::api::pb::kontiki::{
     MigrationPhase, MigrationRequest, MigrationResponse, TimeoutsRequest, TimeoutsResponse,
 };
 use kontiki_etcd::api::status::Code;
-use kontiki_node::client::{Client, ClientError, Request, Retry, Unstarted, now, page, shown};
 use kontiki_node::config::{ClientAccess, Url};
-use kontiki_node::observe::advice::metrics::Metrics;
-use kontiki_node::tls::ClientFiles;
 
 use super::checks::REQUEST_BYTES_MIN;
 use super::error::Error;

@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 
-use kontiki_node::client::ClientError;
+use kontiki_client::ClientError;
 use kontiki_node::datadir::directory::{DirectoryError, permission};
 use kontiki_node::datadir::presence::Absence;
 use kontiki_node::observe::advice::findings::Finding;

@@ -4,7 +4,7 @@
 //! except after a restore or recovery, which changes that id. Only [`confirm_loss`] lets them prevent a repair.
 
 use clap::Parser as _;
-use kontiki_node::client::in_parallel;
+use kontiki_client::in_parallel;
 
 use super::certificates::LOOPBACK_HOSTS;
 use super::error::Error;

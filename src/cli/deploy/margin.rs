@@ -4,10 +4,10 @@
 
 use std::time::Duration;
 
+use kontiki_client::metrics::Metrics;
+use kontiki_client::{Retry, in_parallel, now};
 use kontiki_etcd::api::pb::etcdserverpb::Member;
-use kontiki_node::client::{Retry, in_parallel, now};
 use kontiki_node::observe::advice::findings::{Finding, missing_data};
-use kontiki_node::observe::advice::metrics::Metrics;
 use kontiki_node::observe::advice::survival::{Gateway, Survival, View};
 
 use super::cluster::{Cluster, member_at};

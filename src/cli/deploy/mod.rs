@@ -45,7 +45,7 @@ use certificates::Certificates;
 use cluster::{Cluster, Writes};
 use error::Error;
 use inventory::Inventory;
-use kontiki_node::tls::ClientFiles;
+use kontiki_client::tls::ClientFiles;
 use rounds::{converge, replace_ca, replace_cluster, rotate};
 use steps::Deployment;
 

@@ -7,8 +7,8 @@ use Step::{
     Activate, Add, AwaitAll, AwaitMember, Bootstrap, Certify, Check, CheckLayout, DeleteData,
     Install, Package, Preflight, Promote, Remove, SetAside, Stage, Start, Stop, Uninstall, Update,
 };
+use kontiki_client::ClientError;
 use kontiki_etcd::api::pb::etcdserverpb::Member;
-use kontiki_node::client::ClientError;
 use kontiki_node::datadir::presence::Absence;
 
 use super::Arguments;

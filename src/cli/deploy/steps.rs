@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kontiki_node::client::{Retry, now};
+use kontiki_client::{Retry, now};
 
 use super::certificates::Certificates;
 use super::checks;

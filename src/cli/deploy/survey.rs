@@ -1,11 +1,11 @@
 //! The survey of all hosts.
 
+use kontiki_client::in_parallel;
+use kontiki_client::metrics::Metrics;
 use kontiki_etcd::api::pb::etcdserverpb::StatusResponse;
 use kontiki_etcd::api::pb::kontiki::TimeoutsResponse;
-use kontiki_node::client::in_parallel;
 use kontiki_node::datadir::presence::Absence;
 use kontiki_node::observe::advice::findings::missing_data;
-use kontiki_node::observe::advice::metrics::Metrics;
 
 use super::cluster::Writes;
 use super::error::Error;

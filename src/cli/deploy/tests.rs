@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use clap::Parser as _;
+use kontiki_client::ClientError;
 use kontiki_etcd::api::pb::etcdserverpb::Member;
 use kontiki_etcd::api::pb::kontiki::TimeoutsResponse;
-use kontiki_node::client::ClientError;
 use kontiki_node::datadir::presence::Absence;
 
 use super::plan::{Facts, Plan, Staged};

@@ -3,11 +3,11 @@
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
+use kontiki_client::{Client, now};
 use kontiki_engine::shard::event::{MigrationRefusal, MigrationStep};
 use kontiki_etcd::api::pb::etcdserverpb::alarm_request::AlarmAction;
 use kontiki_etcd::api::pb::etcdserverpb::{AlarmRequest, AlarmType};
 use kontiki_etcd::api::pb::kontiki::{MigrationPhase, MigrationResponse};
-use kontiki_node::client::{Client, now};
 use kontiki_node::io::random::random_u64;
 
 use super::copier::Copier;

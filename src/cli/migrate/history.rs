@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kontiki_client::identity::OtherCluster;
+use kontiki_client::{Client, ClientError, in_parallel};
 use kontiki_engine::base::checksum::Crc32c;
 use kontiki_engine::keyspace::request::KeyspaceError;
 use kontiki_engine::keyspace::revision::FIRST_MAIN;
@@ -16,8 +18,6 @@ use kontiki_etcd::api::pb::etcdserverpb::{
 use kontiki_etcd::api::pb::kontiki::{MigrationPhase, MigrationResponse};
 use kontiki_etcd::api::pb::mvccpb::KeyValue;
 use kontiki_etcd::backup::import;
-use kontiki_node::client::identity::OtherCluster;
-use kontiki_node::client::{Client, ClientError, in_parallel};
 
 use super::note;
 use super::target::{Setback, Target};

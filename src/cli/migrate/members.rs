@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use kontiki_client::identity;
+use kontiki_client::metrics::Metrics;
+use kontiki_client::{Client, Fallback, TICK, in_parallel, pause};
 use kontiki_engine::keyspace::auth::AuthError;
 use kontiki_engine::shard::event::MigrationRefusal;
 use kontiki_etcd::api::pb::etcdserverpb::{LeaseKeepAliveRequest, ResponseHeader};
 use kontiki_etcd::api::pb::kontiki::{MigrationPhase, MigrationResponse};
 use kontiki_etcd::api::status::NOT_FOR_LEARNERS;
-use kontiki_node::client::identity;
-use kontiki_node::client::{Client, Fallback, TICK, in_parallel, pause};
-use kontiki_node::observe::advice::metrics::Metrics;
 
 use super::history::unreadable;
 use super::{note, refusal};

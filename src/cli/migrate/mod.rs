@@ -23,9 +23,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use kontiki_client::{Client, Fallback, Settings};
 use kontiki_engine::shard::event::MigrationRefusal;
 use kontiki_etcd::api::pb::kontiki::MigrationPhase;
-use kontiki_node::client::{Client, Fallback, Settings};
 
 use self::copier::Copier;
 use self::retries::Retries;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use kontiki_client::{Client, NEVER, Retry, TICK, now};
 use kontiki_engine::base::Instant;
 use kontiki_engine::shard::event::Refusal;
-use kontiki_node::client::{Client, NEVER, Retry, TICK, now};
 
 use super::note;
 use crate::terminal::failure::{Failure, Outcome};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use kontiki_client::{Client, Retry, TICK, now};
 use kontiki_etcd::api::pb::kontiki::{MigrationPhase, MigrationResponse};
-use kontiki_node::client::{Client, Retry, TICK, now};
 
 use super::cut_over;
 use super::history::{self, Sample};

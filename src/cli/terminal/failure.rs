@@ -4,8 +4,8 @@ use std::fmt::Display;
 use std::process::ExitCode;
 
 use clap::error::{ContextKind, ErrorKind};
+use kontiki_client::{CallError, ClientError};
 use kontiki_etcd::api::status::{Code, Status};
-use kontiki_node::client::{CallError, ClientError};
 
 pub(crate) const EXIT_ERROR: u8 = 1;
 pub(crate) const EXIT_CONNECTION: u8 = 2;

@@ -1,7 +1,7 @@
 //! Stalls that limit the advised timeout, from the recordings of the members.
 
-use kontiki_node::client::Client;
-use kontiki_node::observe::advice::metrics::Metrics;
+use kontiki_client::Client;
+use kontiki_client::metrics::Metrics;
 use kontiki_node::observe::advice::timeouts::Delays;
 use kontiki_stalls::{Cause, Class, Id, Incident, Request, Span};
 

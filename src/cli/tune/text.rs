@@ -1,8 +1,8 @@
 //! Measurements and advice as text.
 
+use kontiki_client::metrics::Metrics;
+use kontiki_client::shown;
 use kontiki_engine::base::advice::Advice;
-use kontiki_node::client::shown;
-use kontiki_node::observe::advice::metrics::Metrics;
 use kontiki_node::observe::advice::timeouts::{Delays, SHARES};
 use kontiki_stalls::Incident;
 

@@ -26,6 +26,7 @@ mod downgrade;
 pub mod election;
 pub mod form;
 pub mod forward;
+pub mod framing;
 pub mod health;
 pub mod json;
 pub mod jwt;

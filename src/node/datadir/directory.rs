@@ -3,7 +3,7 @@
 //! The lock keeps a second process away. Runs once, before the cores start, and may block. Must never change the
 //! files of another store.
 
-pub mod permission;
+pub use kontiki_client::permission;
 
 use std::fs::File;
 use std::io;

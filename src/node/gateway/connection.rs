@@ -18,9 +18,9 @@ use super::limits::{
     FRESH_AGE_MAX, HANG_UP_INTERVAL, KEEP_ALIVE_INTERVAL, LINGER_TIME_MAX, LOG_INTERVAL,
 };
 use super::shared::{Entry, Gateway, Upstream};
-use crate::client::now;
 use crate::io::executor::{Queue, sleep, spawn_local, timeout, yield_if_needed};
 use crate::io::net::{Accepted, Listener, TcpStream};
+use kontiki_client::now;
 
 /// Accepts clients. Never returns.
 pub(super) async fn serve(listener: Listener, gateway: Rc<Gateway>) {

@@ -14,8 +14,8 @@ use rustls::pki_types::CertificateDer;
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ClientConnection, SignatureScheme};
 
-use crate::client::{ClientError, time_left};
 use crate::tls::{explain, for_host, has_host};
+use kontiki_client::{ClientError, time_left};
 
 /// The server's half of a handshake.
 pub(super) struct Greeting {

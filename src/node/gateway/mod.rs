@@ -35,7 +35,6 @@ pub use self::limits::ADDRESSES_MAX;
 use self::limits::DESCRIPTORS_RESERVED;
 use self::roster::Timing;
 use self::shared::Gateway;
-use crate::client::ClientError;
 use crate::io::backend::Backend;
 use crate::io::executor::{self, ExecutorError, Queue, spawn_local};
 use crate::io::net::{self, ListenError, Listener, Sharing};
@@ -43,6 +42,7 @@ use crate::io::preflight::{self, PreflightError};
 use crate::io::{hosts, mailbox, signals, systemd};
 use crate::observe::status_port;
 use crate::tls::ClientFiles;
+use kontiki_client::ClientError;
 
 pub struct Settings {
     pub listen: SocketAddr,

@@ -18,8 +18,8 @@ use super::Settings;
 use super::limits::{REFRESH_INTERVAL, SLOW_INTERVAL};
 use super::roster::Response;
 use super::session::{Session, Target, is_absent, is_overload, is_timeout};
-use crate::client::{ClientError, NEVER, now};
 use crate::io::mailbox::Sender;
+use kontiki_client::{ClientError, NEVER, now};
 
 /// Ids and client URLs of a cluster's voters.
 pub(super) type Advertised = Vec<(u64, Url)>;

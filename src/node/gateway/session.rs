@@ -23,8 +23,8 @@ use super::greeting::{Greeting, knock};
 use super::limits::{PROBE_TIME, REFRESH_INTERVAL, RESPONSE_BYTES_MAX};
 use super::probe::Advertised;
 use super::roster::{Response, UNIDENTIFIED};
-use crate::client::{Channel, ChannelSettings, ClientError, Request, identity, now};
 use crate::tls::ClientFiles;
+use kontiki_client::{Channel, ChannelSettings, ClientError, Request, identity, now};
 
 /// Asks a migrating member about itself, and not about its source.
 const LOCAL: (&str, &str) = ("kontiki-local", "true");

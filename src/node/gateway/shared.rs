@@ -13,9 +13,9 @@ use super::Settings;
 use super::limits::BUFFER_BYTES;
 use super::probe::{Advertised, Prober};
 use super::roster::{Activity, Roster, State};
-use crate::client::now;
 use crate::io::doorbell::Doorbell;
 use crate::io::random::random_u64;
+use kontiki_client::now;
 
 pub(super) struct Gateway {
     pub(super) settings: Arc<Settings>,

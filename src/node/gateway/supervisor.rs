@@ -10,10 +10,10 @@ use super::probe::{Prober, Report};
 use super::roster::{Member, Origin, State, UNIDENTIFIED};
 use super::session::{is_overload, is_timeout};
 use super::shared::{Gateway, Upstream};
-use crate::client::now;
 use crate::io::executor::{timeout, yield_to_io};
 use crate::io::fatal::fatal;
 use crate::io::mailbox::{Sender, mailbox};
+use kontiki_client::now;
 
 /// Never returns.
 pub(super) async fn run(gateway: Rc<Gateway>) {

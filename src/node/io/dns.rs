@@ -3,8 +3,8 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
-pub use kontiki_dial::dns::{Targets, is_refusal, look_up_srv};
-use kontiki_dial::resolv_conf::ResolvConf;
+pub use kontiki_client::dial::dns::{Targets, is_refusal, look_up_srv};
+use kontiki_client::dial::resolv_conf::ResolvConf;
 
 use super::background::run_background;
 use super::hosts;

@@ -7,7 +7,6 @@
 
 pub mod backend;
 pub mod background;
-pub mod clock;
 pub mod core_clock;
 pub mod cpu_claims;
 pub mod cpu_idle;
@@ -41,4 +40,5 @@ pub mod topology;
 pub(crate) mod wake_flag;
 mod watchdog;
 
-pub use kontiki_dial::hosts;
+pub use kontiki_client::clock;
+pub use kontiki_client::dial::hosts;

@@ -16,10 +16,10 @@ use super::advice::conclusion::{Conclusion, Present};
 use super::advice::failover::Failover;
 use super::advice::findings::Facts;
 use super::advice::histogram::Histogram;
-use super::advice::metrics::Metrics as Series;
 use super::advice::timeouts::{Delays, SHARES};
 use super::metrics::Metrics;
 use crate::driver::elections::{ELECTIONS_MAX, Election, UNREAD};
+use kontiki_client::metrics::Metrics as Series;
 
 /// Input that a core has collected.
 pub(crate) struct Gathered {

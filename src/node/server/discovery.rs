@@ -18,7 +18,7 @@ use crate::config::texts;
 use crate::config::{self, ClientAccess, Config, ConfigError, Discovery, Founding, Url};
 use crate::io::clock::pause;
 use crate::io::dns::{is_refusal, look_up_srv};
-use crate::rpc::client::{CallError, Client, ClientError, Retry};
+use kontiki_client::{CallError, Client, ClientError, Retry};
 
 /// Pause between two looks at the registered members.
 const LOOK_PAUSE: Duration = Duration::from_millis(250);

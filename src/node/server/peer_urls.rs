@@ -7,9 +7,9 @@ use std::io;
 use std::net::{IpAddr, UdpSocket};
 use std::time::Duration;
 
-use crate::client::{Retry, now};
 use crate::config::{ConfigError, Founding, Url, Urls, flags, texts};
 use crate::io::hosts::look_up;
+use kontiki_client::{Retry, now};
 
 /// Time for which failed lookups are retried, as in etcd. The name of a new pod resolves only after a while.
 const LOOKUP_TIME_MAX: Duration = Duration::from_secs(30);

@@ -8,10 +8,10 @@ use futures_rustls::TlsConnector;
 use futures_rustls::client::TlsStream;
 use rustls::{ClientConfig, ClientConnection};
 
-use super::certificate::Certificate;
-use super::files::{certificates, file_error};
 use super::{ClientFiles, TlsError, for_host, handshake};
 use crate::io::pool::Pool;
+use kontiki_client::tls::certificate::Certificate;
+use kontiki_client::tls::files::{certificates, file_error};
 
 static HANDSHAKES: Pool = Pool::new("connects");
 

@@ -6,7 +6,7 @@ use std::ops::DerefMut;
 use futures_lite::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use rustls::ConnectionCommon;
 
-use super::rejection::explain;
+use super::explain;
 use crate::io::pool::Pool;
 
 /// Size of one read. A hello takes one, and a chain of certificates a few.

@@ -3,21 +3,10 @@
 //! A thread looks for changed files every second. Open connections keep their certificates. If a reload fails, the
 //! previous files stay in force, and it is retried every second.
 
-pub mod access;
-mod certificate;
 mod connector;
-mod expiry;
-mod files;
 mod handshake;
-mod identity;
-mod names;
-mod rejection;
-mod revocation;
 mod self_signed;
-mod server_name;
-mod trust;
-mod verifier;
-mod view;
+mod sides;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -29,26 +18,26 @@ use std::time::Duration;
 
 use futures_lite::io::{AsyncRead, AsyncWrite};
 use futures_rustls::{TlsAcceptor, TlsConnector, TlsStream};
+use kontiki_client::tls::certificate::Certificate;
+use kontiki_client::tls::files::provider;
+pub(crate) use kontiki_client::tls::is_valid_server_name;
+use kontiki_client::tls::names::Hosts;
+pub use kontiki_client::tls::{ClientFiles, TlsError, TlsVersion, access, explain, for_host};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
-use rustls::{ClientConfig, ClientConnection, CommonState, ServerConfig, ServerConnection};
+use rustls::{ClientConnection, CommonState, ServerConnection};
 
-use self::certificate::Certificate;
 pub use self::connector::Connector;
-pub use self::files::ClientFiles;
-use self::files::{CIPHERS, load, provider};
-use self::identity::Identity;
-pub use self::rejection::explain;
 pub use self::self_signed::SelfSigned;
-pub use self::server_name::for_host;
-pub(crate) use self::server_name::is_valid_server_name;
-use self::trust::Trust;
-use crate::io::clock;
+use self::sides::Sides;
 use crate::io::clock::pause;
+use crate::io::dns::resolve;
 use crate::io::pool::Pool;
 
 /// Pause between two looks at the files.
 const LOOK: Duration = Duration::from_secs(1);
+/// Names of one certificate that are looked up.
+const LOOKUPS_MAX: usize = 8;
 
 /// Files and rules for the TLS of one port.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,54 +74,6 @@ pub struct TlsSettings {
     pub cipher_suites: Vec<String>,
 }
 
-/// Version of TLS.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum TlsVersion {
-    /// TLS 1.2.
-    Tls12,
-    /// TLS 1.3.
-    Tls13,
-}
-
-/// The files for TLS cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub enum TlsError {
-    /// A file cannot be read, or is not what it must be.
-    #[error("{}: {reason}", path.display())]
-    File {
-        /// The file.
-        path: PathBuf,
-        /// The fault.
-        reason: String,
-    },
-    /// The key is not that of the certificate.
-    #[error(
-        "the key {} does not belong to the certificate {}; the file must begin with the key's own certificate",
-        key.display(),
-        cert.display()
-    )]
-    Pair {
-        /// File of the certificate.
-        cert: PathBuf,
-        /// File of the key.
-        key: PathBuf,
-    },
-    /// No file names CAs, and the system has none.
-    #[error(
-        "found no CA certificates on this system; name a CA file, or check SSL_CERT_FILE and SSL_CERT_DIR"
-    )]
-    NoSystemCas,
-    /// None of `--cipher-suites` can be used.
-    #[error(
-        "--cipher-suites names no supported cipher: use {}",
-        CIPHERS.map(|(name, _)| name).join(", ")
-    )]
-    Ciphers,
-    /// The thread for changed files cannot be started.
-    #[error("cannot start the thread that reloads certificates: {0}")]
-    Thread(io::Error),
-}
-
 /// TLS with the present files, for all cores.
 #[derive(Debug)]
 pub struct Tls {
@@ -141,30 +82,6 @@ pub struct Tls {
     provider: Arc<CryptoProvider>,
     /// Each port has its own, so that clients cannot delay the handshakes of members.
     pool: Pool,
-}
-
-/// Both sides of a port with the same certificates.
-#[derive(Debug)]
-struct Sides {
-    server: Arc<ServerConfig>,
-    client: Arc<ClientConfig>,
-    identities: Arc<[Identity; 2]>,
-    trust: Option<Arc<Trust>>,
-}
-
-impl Sides {
-    /// Updates the metric of expiries, and returns the warnings about the files in force.
-    fn inspect(&self) -> BTreeSet<String> {
-        let own = self.identities.iter().map(|identity| &identity.expiry);
-        let cas = self.trust.iter().map(|trust| &trust.expiry);
-        let mut warnings = BTreeSet::new();
-        for expiry in own.chain(cas).flatten() {
-            expiry.publish();
-            warnings.extend(expiry.warning(clock::wall()));
-        }
-        warnings.extend(self.trust.iter().flat_map(|trust| trust.warnings.clone()));
-        warnings
-    }
 }
 
 impl Tls {
@@ -183,7 +100,7 @@ impl Tls {
         }
         let loaded = versions(&settings);
         let provider = Arc::new(provider(&settings.cipher_suites)?);
-        let sides = load(&settings, &provider, Identity::of_port(&settings)?)?;
+        let sides = Sides::load(&settings, &provider, sides::identities(&settings)?)?;
         let warnings = sides.inspect();
         warnings
             .iter()
@@ -204,10 +121,10 @@ impl Tls {
 
     /// Reads the files again. An unusable key must not delay a revocation, so new CAs and lists take effect without it.
     fn reload(&self) -> Result<(), TlsError> {
-        let new = Identity::of_port(&self.settings);
+        let new = sides::identities(&self.settings);
         let old = Arc::clone(&self.current().identities);
         let identities = new.as_ref().map_or(old, Arc::clone);
-        let sides = load(&self.settings, &self.provider, identities)?;
+        let sides = Sides::load(&self.settings, &self.provider, identities)?;
         *self.current() = Arc::new(sides);
         new.map(drop)
     }
@@ -269,7 +186,7 @@ impl Tls {
             return Ok(());
         }
         let own = leaf(connection).map(|leaf| leaf.hosts).unwrap_or_default();
-        if hosts.iter().any(|host| own.contains(host)) || own.resolve_to(address).await {
+        if hosts.iter().any(|host| own.contains(host)) || resolves_to(&own, address).await {
             return Ok(());
         }
         Err(io::Error::other(
@@ -307,6 +224,22 @@ pub fn common_name(connection: &CommonState) -> Option<Arc<str>> {
 /// Returns whether a certificate names a host. Checks nothing else.
 pub(crate) fn has_host(certificate: &CertificateDer<'_>, host: &str) -> bool {
     Certificate::parse(certificate).is_ok_and(|leaf| leaf.hosts.contains(host))
+}
+
+/// Returns whether a certificate has an address, or a name that resolves to it.
+async fn resolves_to(hosts: &Hosts, address: IpAddr) -> bool {
+    let address = address.to_canonical();
+    if hosts.addresses.contains(&address) {
+        return true;
+    }
+    let names = hosts.names.iter().filter(|name| !name.contains('*'));
+    for name in names.take(LOOKUPS_MAX) {
+        let found = resolve(name, 0).await;
+        if found.is_ok_and(|found| found.iter().any(|one| one.ip() == address)) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Returns the certificate of the other side, which the handshake has verified.

@@ -6,12 +6,12 @@ use std::time::Duration;
 use rcgen::{CertificateParams, DnType, KeyPair};
 
 use super::TlsError;
-use super::certificate::Certificate;
-use super::expiry::Expiry;
-use super::files::{certificates, file_error};
 use crate::datadir::directory::replace_file;
 use crate::datadir::private;
 use crate::io::clock;
+use kontiki_client::tls::certificate::Certificate;
+use kontiki_client::tls::expiry::Expiry;
+use kontiki_client::tls::files::{certificates, file_error};
 
 const DAY: Duration = Duration::from_hours(24);
 

@@ -32,9 +32,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Duration;
 
+use kontiki_client::Retry;
 use kontiki_etcd::backup::bbolt;
 use kontiki_etcd::backup::import::ImportError;
-use kontiki_node::client::Retry;
 use kontiki_node::datadir::checkpoint::PacedFile;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,6 @@
 //! Replay of a shard's segments up to a goal. Must never pass a missing, damaged or foreign segment.
 
-use kontiki_node::client::in_parallel;
+use kontiki_client::in_parallel;
 
 use super::segment::Segment;
 use super::state::State;

@@ -6,8 +6,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kontiki_client::{Retry, now};
 use kontiki_engine::base::checksum::Crc32c;
-use kontiki_node::client::{Retry, now};
 use kontiki_node::datadir::directory::{DirectoryError, lock_file, rename_durably};
 use kontiki_node::datadir::private;
 use kontiki_node::io::random::random_u64;

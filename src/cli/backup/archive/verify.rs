@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use kontiki_client::in_parallel;
 use kontiki_etcd::backup::check::check;
-use kontiki_node::client::in_parallel;
 
 use super::listing::intact_snapshots;
 use super::replay::{Goal, READ_AHEAD_COUNT, Replay};

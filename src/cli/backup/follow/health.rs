@@ -3,9 +3,9 @@
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use kontiki_client::{Client, now, wait};
 use kontiki_engine::base::Instant;
 use kontiki_etcd::api::pb::etcdserverpb::StatusRequest;
-use kontiki_node::client::{Client, now, wait};
 
 use super::lane::lock;
 use super::{Follower, Timeline, Warnings, log, warn};

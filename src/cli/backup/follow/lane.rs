@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use kontiki_node::client::{now, wait};
+use kontiki_client::{now, wait};
 
 use super::source::Source;
 use super::{Follower, RETRY_INTERVAL, Timeline, UNSTORED, Warnings};

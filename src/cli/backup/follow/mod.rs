@@ -22,8 +22,8 @@ use std::sync::{Mutex, Once, OnceLock};
 use std::thread::ScopedJoinHandle;
 use std::time::Duration;
 
+use kontiki_client::{Retry, now, wait};
 use kontiki_engine::base::Instant;
-use kontiki_node::client::{Retry, now, wait};
 use kontiki_node::offline::SourceState;
 use sd_notify::NotifyState;
 

@@ -3,8 +3,8 @@
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::time::Duration;
 
+use kontiki_client::{now, wait};
 use kontiki_etcd::backup::check::check;
-use kontiki_node::client::{now, wait};
 use kontiki_node::datadir::checkpoint::PacedFile;
 
 use super::health::Proof;

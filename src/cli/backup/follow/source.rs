@@ -2,8 +2,8 @@
 //!
 //! Certificates are read again. A password or a token comes from the command line, so its rejection ends the follower.
 
+use kontiki_client::Client;
 use kontiki_engine::keyspace::auth::AuthError;
-use kontiki_node::client::Client;
 
 use crate::connect::endpoints;
 use crate::terminal::failure::{Failure, Outcome};

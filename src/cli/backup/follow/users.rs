@@ -8,8 +8,8 @@ use std::sync::Mutex;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use kontiki_client::wait;
 use kontiki_etcd::api::pb::etcdserverpb::AuthStatusRequest;
-use kontiki_node::client::wait;
 
 use super::lane::lock;
 use super::source::Source;

@@ -5,10 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use kontiki_client::{Client, now};
 use kontiki_engine::base::Instant;
 use kontiki_etcd::api::pb::etcdserverpb::LeaseTimeToLiveRequest;
 use kontiki_etcd::api::pb::mvccpb::KeyValue;
-use kontiki_node::client::{Client, now};
 
 use crate::changes::{Lease, Revision};
 use crate::terminal::failure::Outcome;

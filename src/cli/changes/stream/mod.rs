@@ -13,6 +13,7 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kontiki_client::{Client, ClientError, Request as _, TICK, now, shown};
 use kontiki_engine::base::Instant;
 use kontiki_engine::keyspace::revision::FIRST_MAIN;
 use kontiki_etcd::api::maintenance::SnapshotRequest;
@@ -21,7 +22,6 @@ use kontiki_etcd::api::pb::etcdserverpb::watch_request::RequestUnion;
 use kontiki_etcd::api::pb::etcdserverpb::{self as pb, WatchRequest, WatchResponse};
 use kontiki_etcd::api::pb::mvccpb::KeyValue;
 use kontiki_etcd::api::watch::SHARD_WATCH_ID_FIRST;
-use kontiki_node::client::{Client, ClientError, Request as _, TICK, now, shown};
 use kontiki_node::datadir::checkpoint::PacedFile;
 
 use self::leases::KnownLeases;

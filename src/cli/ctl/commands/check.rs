@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
+use kontiki_client::metrics::Metrics;
+use kontiki_client::{CallError, Client, in_parallel, now, pause};
 use kontiki_engine::base::limits::MIB;
 use kontiki_etcd::api::pb::etcdserverpb as pb;
-use kontiki_node::client::{CallError, Client, in_parallel, now, pause};
-use kontiki_node::observe::advice::metrics::Metrics;
 
 use crate::connect::flags::duration;
 use crate::connect::keys::prefix_range;

@@ -1,8 +1,8 @@
 //! `copy-v2`: copies the tree of the v2 API from one cluster to another, with the time that is left to each key.
 
 use clap::Args;
+use kontiki_client::{Client, now};
 use kontiki_engine::base::Instant;
-use kontiki_node::client::{Client, now};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 
@@ -150,10 +150,7 @@ fn failure(client: &Client, verb: &str, path: &str, status: u16, body: &str) -> 
         404 if !body.starts_with('{') => {
             "the v2 API is off: start the member with --enable-v2".to_owned()
         }
-        _ => format!(
-            "status {status}, {}",
-            kontiki_node::client::shown(body.trim())
-        ),
+        _ => format!("status {status}, {}", kontiki_client::shown(body.trim())),
     };
     Failure::error(format!(
         "cannot {verb} {path:?} at {}: {reason}",

@@ -1,9 +1,9 @@
 //! `endpoint`: asks all endpoints at once, and prints a row for each.
 
 use clap::{Args, Subcommand};
+use kontiki_client::{CallError, Client, Request, in_parallel, now};
 use kontiki_engine::keyspace::auth::AuthError;
 use kontiki_etcd::api::pb::etcdserverpb as pb;
-use kontiki_node::client::{CallError, Client, Request, in_parallel, now};
 
 use crate::ctl::output::{Format, Printer, Table, fields, json, reflect, size, span};
 use crate::ctl::quoting::quote;

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{Args, Parser, ValueEnum};
+use kontiki_client::{Client, pause};
 use kontiki_etcd::api::method::Method;
 use kontiki_etcd::api::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kontiki_etcd::api::pb::etcdserverpb::{self as pb, request_op::Request};
-use kontiki_node::client::{Client, pause};
 
 use super::lease::lease_id;
 use crate::connect::keys::{Keys, bytes};

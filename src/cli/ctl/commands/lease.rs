@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use clap::Subcommand;
+use kontiki_client::{CallError, Client, Retry, TICK, now, pause};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::status;
-use kontiki_node::client::{CallError, Client, Retry, TICK, now, pause};
 
 use crate::ctl::output::{Format, Printer};
 use crate::terminal::failure::{EXIT_CONNECTION, Failure, Outcome};

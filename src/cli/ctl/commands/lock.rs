@@ -9,12 +9,12 @@ use std::thread::JoinHandle;
 
 use bytes::Bytes;
 use clap::Args;
+use kontiki_client::{Client, ClientError, Retry, TICK, now, pause};
 use kontiki_etcd::api::method::Method;
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kontiki_etcd::api::pb::v3electionpb::{LeaderRequest, LeaderResponse};
 use kontiki_etcd::api::status;
-use kontiki_node::client::{Client, ClientError, Retry, TICK, now, pause};
 
 use super::lease::keep_alive;
 use crate::connect::keys::{bytes, prefix_range};

@@ -1,8 +1,8 @@
 //! `member` and `move-leader`.
 
 use clap::{Args, Subcommand};
+use kontiki_client::Client;
 use kontiki_etcd::api::pb::etcdserverpb as pb;
-use kontiki_node::client::Client;
 use kontiki_node::config::Url;
 
 use super::endpoint::{is_leader, probe};

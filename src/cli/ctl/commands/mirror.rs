@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
+use kontiki_client::{Client, now};
 use kontiki_engine::base::Instant;
 use kontiki_etcd::api::pb::etcdserverpb::{self as pb, request_op::Request};
 use kontiki_etcd::api::pb::mvccpb::{Event, KeyValue, event::EventType};
-use kontiki_node::client::{Client, now};
 
 use super::kv::operation;
 use crate::connect::flags::Flags;

@@ -4,9 +4,9 @@ use std::os::unix::ffi::OsStrExt as _;
 
 use bytes::Bytes;
 use clap::Subcommand;
+use kontiki_client::Client;
 use kontiki_etcd::api::pb::authpb::{Permission, permission::Type};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
-use kontiki_node::client::Client;
 
 use crate::connect::keys::{Keys, ZERO, prefix_range};
 use crate::ctl::output::Printer;

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use kontiki_client::{Client, NEVER, Retry, now};
 use kontiki_engine::base::{ClusterId, Instant, ShardId};
 use kontiki_etcd::api::maintenance::SnapshotRequest;
 use kontiki_etcd::api::pb::etcdserverpb::StatusRequest;
 use kontiki_etcd::api::pb::kontiki::{Shard, ShardsRequest};
-use kontiki_node::client::{Client, NEVER, Retry, now};
 use kontiki_node::config::{self, Invocation};
 use kontiki_node::datadir::checkpoint::PacedFile;
 use kontiki_node::datadir::directory::{DataDirectory, rename_durably};

@@ -7,12 +7,12 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use clap::{Args, Subcommand};
+use kontiki_client::{Client, NEVER, now};
 use kontiki_engine::base::{Instant, ShardId};
 use kontiki_etcd::api::maintenance::{SnapshotRequest, SnapshotResponse};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::pb::kontiki::ShardsRequest;
 use kontiki_etcd::backup::part::Part;
-use kontiki_node::client::{Client, NEVER, now};
 use kontiki_node::datadir::directory::{permission, rename_durably};
 use kontiki_node::datadir::private;
 

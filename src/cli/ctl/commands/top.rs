@@ -4,10 +4,10 @@ use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use clap::Args;
+use kontiki_client::metrics::Metrics;
+use kontiki_client::{CallError, Client, ClientError, in_parallel, now, pause, shown};
 use kontiki_engine::base::Instant;
 use kontiki_etcd::api::pb::etcdserverpb::StatusResponse;
-use kontiki_node::client::{CallError, Client, ClientError, in_parallel, now, pause, shown};
-use kontiki_node::observe::advice::metrics::Metrics;
 use serde_json::{Value, json};
 
 use super::endpoint::{is_leader, probe};

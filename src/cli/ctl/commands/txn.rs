@@ -1,9 +1,9 @@
 //! `txn`: three lists on the standard input, each ended by an empty line. An input that is cut off runs nothing.
 
 use clap::Args;
+use kontiki_client::Client;
 use kontiki_etcd::api::pb::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use kontiki_etcd::api::pb::etcdserverpb::{self as pb, response_op::Response};
-use kontiki_node::client::Client;
 
 use super::kv::{Operation, del_text, put_text};
 use super::lease::lease_id;

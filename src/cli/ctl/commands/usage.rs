@@ -4,10 +4,10 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum, value_parser};
+use kontiki_client::{Client, in_parallel};
 use kontiki_etcd::api::pb::etcdserverpb::StatusRequest;
 use kontiki_etcd::api::pb::kontiki::{Busy, BusyOrder, PrefixUsage, UsageRequest, UsageResponse};
 use kontiki_etcd::api::usage::{ROWS_DEFAULT, ROWS_MAX, busiest};
-use kontiki_node::client::{Client, in_parallel};
 
 use crate::connect::flags::Flags;
 use crate::connect::keys::bytes;

@@ -1,10 +1,10 @@
 //! `auth` and `user`.
 
 use clap::{Args, Subcommand};
+use kontiki_client::{CallError, Client};
 use kontiki_engine::keyspace::auth::AuthError;
 use kontiki_etcd::api::pb::authpb::UserAddOptions;
 use kontiki_etcd::api::pb::etcdserverpb as pb;
-use kontiki_node::client::{CallError, Client};
 
 use super::role::{ROOT, name_lines, show_role};
 use crate::ctl::output::Printer;

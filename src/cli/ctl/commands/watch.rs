@@ -5,9 +5,9 @@ use std::process::{Command, Stdio};
 use std::sync::mpsc;
 
 use clap::Parser;
+use kontiki_client::Client;
 use kontiki_etcd::api::pb::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use kontiki_etcd::api::pb::mvccpb::Event;
-use kontiki_node::client::Client;
 
 use crate::connect::flags::{self, variable};
 use crate::connect::keys::{bytes, prefix_range};

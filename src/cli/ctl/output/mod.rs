@@ -6,9 +6,9 @@ mod table;
 
 use std::time::Duration;
 
+use kontiki_client::Response;
 use kontiki_etcd::api::json::DESCRIPTORS;
 use kontiki_etcd::api::pb::mvccpb::KeyValue;
-use kontiki_node::client::Response;
 pub(super) use kontiki_node::observe::advice::findings::size;
 use prost_reflect::DynamicMessage;
 

@@ -10,14 +10,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kontiki_node::client;
+use kontiki_client::metrics::Metrics;
 use kontiki_node::config::{ClientAccess, ConfigError, Invocation, Url};
 use kontiki_node::datadir::directory::permission;
 use kontiki_node::datadir::private;
 use kontiki_node::io::clock::{Clock, pause};
 use kontiki_node::io::net::{self, ListenError, Sharing};
 use kontiki_node::io::placement::{self, CoreRequest, PlacementError};
-use kontiki_node::observe::advice::metrics::Metrics;
 use kontiki_node::tls::{SelfSigned, TlsError};
 
 pub use self::plan::{LOCAL_MEMBERS_MAX, LocalCluster, LocalMember, LocalShape};
@@ -141,7 +140,7 @@ fn is_healthy(member: &Process, access: &ClientAccess) -> bool {
 /// Returns the body of a member's page, if the request succeeds.
 fn page(member: &Process, access: &ClientAccess, path: &str) -> Option<String> {
     let url = Url::parse_endpoint(&member.plan.endpoint, access.files.ca_file.is_some());
-    let (status, body) = client::page(&url.expect("a loopback address"), access, path).ok()?;
+    let (status, body) = kontiki_client::page(&url.expect("a loopback address"), access, path).ok()?;
     status.is_success().then_some(body)
 }
 

@@ -6,13 +6,13 @@ mod revisions;
 use std::convert::Infallible;
 use std::time::Duration;
 
+use kontiki_client::{Client, Request, Retry, now};
 use kontiki_engine::base::Instant;
 use kontiki_engine::keyspace::request::KeyspaceError;
 use kontiki_engine::keyspace::revision::FIRST_MAIN;
 use kontiki_engine::shard::event::{MigrationStep, Refusal};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::backup::{auth, import};
-use kontiki_node::client::{Client, Request, Retry, now};
 use kontiki_node::datadir::checkpoint::PacedFile;
 
 use super::history::{self, Sample};

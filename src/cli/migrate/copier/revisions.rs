@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use kontiki_client::now;
 use kontiki_engine::base::Instant;
 use kontiki_engine::keyspace::copy::Version;
 use kontiki_etcd::api::pb::mvccpb::KeyValue;
-use kontiki_node::client::now;
 
 use super::{Copier, ENDED_LEASE_SECONDS};
 use crate::changes::Revision;

@@ -5,13 +5,13 @@ mod deletions;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use kontiki_client::{Client, Request, Retry, TICK};
 use kontiki_engine::keyspace::auth::AuthError;
 use kontiki_engine::keyspace::copy::{Batch, CopyError, PLACEHOLDERS_MAX, Version, fill_floor};
 use kontiki_engine::shard::event::{MigrationRefusal, MigrationStep, Refusal};
 use kontiki_etcd::api::pb::etcdserverpb::RangeRequest;
 use kontiki_etcd::api::pb::kontiki::{MigrateRequest, MigrationRequest, MigrationResponse};
 use kontiki_etcd::api::status::Code;
-use kontiki_node::client::{Client, Request, Retry, TICK};
 
 use super::refusal;
 use super::retries::Retries;

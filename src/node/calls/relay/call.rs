@@ -15,10 +15,10 @@ use super::link::Link;
 use super::route::is_only_authorized;
 use super::source::PassedStream;
 use super::unavailable;
-use crate::client::ResponseFields;
 use crate::observe::audit::PassedLine;
 use crate::wire::grpc::Token;
 use crate::wire::grpc::{self, RequestFields};
+use kontiki_client::ResponseFields;
 
 /// Times that the source may refuse the stream of a call, as it does after its GOAWAY.
 const REFUSALS_MAX: u8 = 3;

@@ -17,7 +17,7 @@ use kontiki_etcd::api::status::{self, Status};
 use super::Task;
 use crate::calls::ask::ShardClient;
 use crate::calls::edge::Edge;
-use crate::client::Unstarted;
+use kontiki_client::Unstarted;
 
 /// Pause after a check that has held the calls.
 pub(super) const RETRY: Duration = Duration::from_millis(10);

@@ -18,8 +18,6 @@ use super::route::{self, Certificate};
 use super::{MigrationSource, probe};
 use crate::calls::connections::Admission;
 use crate::calls::edge::Edge;
-use crate::client::ResponseFields;
-use crate::client::identity;
 use crate::io::dns::resolve;
 use crate::io::executor::timeout;
 use crate::io::hosts;
@@ -27,6 +25,8 @@ use crate::io::net::TcpStream;
 use crate::limits::{EDGE_OUTPUT_BYTES_MAX, EDGE_STREAM_TURN_BYTES};
 use crate::tls::Connector;
 use crate::wire::{Liveness, Wire, time};
+use kontiki_client::ResponseFields;
+use kontiki_client::identity;
 
 /// Bytes of one response that may wait for the client.
 const STREAM_WINDOW_BYTES: u32 = 256 << 10;

@@ -40,10 +40,10 @@ pub use self::source::MigrationSource;
 use super::connections::Client;
 use super::edge::Edge;
 use crate::budget::{Held, Share, Urgency};
-use crate::client::identity::OtherCluster;
 use crate::observe::audit::PassedLine;
 use crate::observe::observer::Source;
 use crate::wire::grpc::{Head, RequestFields};
+use kontiki_client::identity::OtherCluster;
 
 /// Bytes of responses that wait for one client. Above them, the relay reads no further responses.
 const RESPONSES_BYTES_MAX: usize = 16 << 20;

@@ -10,9 +10,9 @@ use kontiki_http2::{Event, Reason};
 
 use super::link::Link;
 use crate::calls::edge::Edge;
-use crate::client::identity;
-use crate::client::{ResponseFields, shown};
 use crate::wire::grpc::Assembler;
+use kontiki_client::identity;
+use kontiki_client::{ResponseFields, shown};
 
 /// Size of the response, which has a header and one sentence.
 const RESPONSE_BYTES_MAX: u64 = 4 << 10;

@@ -7,7 +7,7 @@ use kontiki_engine::base::timeouts::TimeoutSource;
 
 use super::choice::{Alternative, is_clearly_faster, present_name};
 use super::failover::Failover;
-use super::metrics::Metrics;
+use kontiki_client::metrics::Metrics;
 
 /// Timeouts in force, and the elections under them.
 pub struct Present {

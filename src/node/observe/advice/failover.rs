@@ -4,7 +4,7 @@
 //! include a distant member. Only leaders measure round trips, so those between followers are known only within a range.
 
 use super::histogram::Histogram;
-use super::metrics::Metrics;
+use kontiki_client::metrics::Metrics;
 
 /// The pre-vote, the vote, the new leader's first entry, and the write.
 const ROUND_TRIPS: f64 = 4.0;

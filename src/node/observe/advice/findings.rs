@@ -3,8 +3,8 @@
 use kontiki_engine::base::limits::SPACE_WARNING_PERCENT;
 use kontiki_etcd::api::pb::etcdserverpb::{Member, StatusResponse};
 
-use super::metrics::{Metrics, label};
 use crate::datadir::presence::{self, Absence};
+use kontiki_client::metrics::{Metrics, label};
 
 /// Share of the quota or of the memory budget above which there is a warning.
 const FULL_SHARE: f64 = SPACE_WARNING_PERCENT as f64 / 100.0;

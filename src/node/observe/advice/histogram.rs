@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::metrics::{Metrics, label};
+use kontiki_client::metrics::{Metrics, label};
 
 #[derive(Default)]
 pub struct Histogram {

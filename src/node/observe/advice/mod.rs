@@ -8,7 +8,8 @@ pub mod conclusion;
 pub mod failover;
 pub mod findings;
 pub mod histogram;
-pub mod metrics;
 pub(crate) mod shards;
 pub mod survival;
 pub mod timeouts;
+
+pub use kontiki_client::metrics;

@@ -1,7 +1,7 @@
 //! Calls that cover less in a cluster with shards than they do in etcd. The log and `explain` share these texts.
 
 use super::findings::{Finding, finding};
-use super::metrics::{Metrics, label};
+use kontiki_client::metrics::{Metrics, label};
 
 /// Counter of these calls. Its label `call` has [`PartialCall::name`].
 pub(crate) const METRIC: &str = "kontiki_partial_calls_total";

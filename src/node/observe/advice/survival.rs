@@ -6,7 +6,7 @@
 use kontiki_etcd::api::pb::etcdserverpb::Member;
 
 use super::findings::{Finding, finding, missing_data};
-use super::metrics::Metrics;
+use kontiki_client::metrics::Metrics;
 
 /// Fewest voters that can survive a loss.
 const VOTERS_MIN: usize = 3;

@@ -10,7 +10,7 @@ use kontiki_engine::base::advice::{
 };
 
 use super::histogram::Histogram;
-use super::metrics::Metrics;
+use kontiki_client::metrics::Metrics;
 
 /// With fewer samples, an advice from histograms comes with a warning.
 const SAMPLES_ADVISED: u64 = 10_000;

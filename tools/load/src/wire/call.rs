@@ -41,7 +41,7 @@ pub fn call(
     let deadline = Instant::now() + time_max;
     let failed = |why: String| CallError::Connection(endpoint.clone(), why);
     let io_failed = |error: io::Error| failed(error.to_string());
-    let stream = kontiki_dial::connect(&addresses, time_max).map_err(io_failed)?;
+    let stream = kontiki_client::dial::connect(&addresses, time_max).map_err(io_failed)?;
     let mut socket = Socket::over(stream.into(), endpoint, tls).map_err(io_failed)?;
     let mut connection = Connection::new(&CallOptions {
         scheme: endpoint.scheme(),

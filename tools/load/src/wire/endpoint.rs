@@ -42,7 +42,7 @@ impl Endpoint {
 
     /// Returns the addresses of the name, of which there is at least one. Blocks.
     pub(super) fn addresses(&self) -> Result<Vec<SocketAddr>, EndpointError> {
-        kontiki_dial::hosts::look_up(&self.host, self.port)
+        kontiki_client::dial::hosts::look_up(&self.host, self.port)
             .map_err(|error| EndpointError::Name(self.clone(), error))
     }
 
@@ -50,7 +50,7 @@ impl Endpoint {
     pub fn address(&self, time_max: Duration) -> Result<SocketAddr, EndpointError> {
         match &self.addresses()?[..] {
             [only] => Ok(*only),
-            addresses => kontiki_dial::connect(addresses, time_max)
+            addresses => kontiki_client::dial::connect(addresses, time_max)
                 .and_then(|socket| TcpStream::from(socket).peer_addr())
                 .map_err(|error| EndpointError::Name(self.clone(), error)),
         }

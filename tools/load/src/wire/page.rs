@@ -19,7 +19,7 @@ const WAIT_TIME_MAX: Duration = Duration::from_secs(2);
 
 pub(crate) fn read_page(endpoint: &Endpoint, access: &Access, path: &str) -> io::Result<String> {
     let addresses = endpoint.addresses().map_err(io::Error::other)?;
-    let socket = TcpStream::from(kontiki_dial::connect(&addresses, WAIT_TIME_MAX)?);
+    let socket = TcpStream::from(kontiki_client::dial::connect(&addresses, WAIT_TIME_MAX)?);
     socket.set_nonblocking(false)?;
     socket.set_read_timeout(Some(WAIT_TIME_MAX))?;
     let Some(config) = access.tls.as_ref().filter(|_| endpoint.tls) else {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use kontiki_node::client::shown;
+use kontiki_client::shown;
 use rusty_s3::actions::{ListObjectsV2, ListObjectsV2Response};
 use ureq::http::{Response, StatusCode};
 

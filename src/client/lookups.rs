@@ -8,31 +8,30 @@ use crossbeam::channel::{Receiver, bounded};
 use kontiki_engine::base::Instant;
 use kontiki_engine::base::url::{Url, socket_file};
 
-use super::{ClientError, time_left};
-use crate::io::background::spawn_background;
-use crate::io::hosts;
+use crate::dial::hosts;
+use crate::{ClientError, time_left};
 
 /// Returns the addresses of a URL. A Unix socket has none.
-pub(super) fn look_up(url: &Url, due: Instant) -> Result<Vec<SocketAddr>, ClientError> {
+pub(crate) fn look_up(url: &Url, due: Instant) -> Result<Vec<SocketAddr>, ClientError> {
     Lookups::default().wait(url, due)
 }
 
 /// Lookups that have outlasted a wait. They go on, so that a client can try other endpoints meanwhile.
 #[derive(Default)]
-pub(super) struct Lookups(BTreeMap<String, Receiver<io::Result<Vec<SocketAddr>>>>);
+pub(crate) struct Lookups(BTreeMap<String, Receiver<io::Result<Vec<SocketAddr>>>>);
 
 impl Lookups {
-    pub(super) fn is_pending(&self, url: &Url) -> bool {
+    pub(crate) fn is_pending(&self, url: &Url) -> bool {
         self.0.contains_key(url.as_str())
     }
 
     /// Returns whether only other URLs have pending lookups.
-    pub(super) fn is_overtaken_by(&self, url: &Url) -> bool {
+    pub(crate) fn is_overtaken_by(&self, url: &Url) -> bool {
         !self.0.is_empty() && !self.is_pending(url)
     }
 
     /// As [`look_up`], but continues a pending lookup of the URL.
-    pub(super) fn wait(&mut self, url: &Url, due: Instant) -> Result<Vec<SocketAddr>, ClientError> {
+    pub(crate) fn wait(&mut self, url: &Url, due: Instant) -> Result<Vec<SocketAddr>, ClientError> {
         if socket_file(url.as_str()).is_some() {
             return Ok(Vec::new());
         }
@@ -46,9 +45,11 @@ impl Lookups {
             None => {
                 // The C library takes no deadline. The thread exits when the resolver returns.
                 let (sender, receiver) = bounded(1);
-                spawn_background("resolver", move || {
-                    let _sent = sender.send(hosts::look_up(&host, port));
-                })?;
+                std::thread::Builder::new()
+                    .name("resolver".into())
+                    .spawn(move || {
+                        let _sent = sender.send(hosts::look_up(&host, port));
+                    })?;
                 receiver
             }
         };

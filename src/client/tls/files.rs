@@ -5,16 +5,15 @@ use std::sync::Arc;
 
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
-use rustls::crypto::aws_lc_rs::{self, Ticketer, kx_group};
+use rustls::crypto::aws_lc_rs::{self, kx_group};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::{self, PemObject};
-use rustls::server::NoServerSessionStorage;
-use rustls::{ClientConfig, ConfigBuilder, ServerConfig, WantsVerifier, version};
+use rustls::{ClientConfig, ConfigBuilder, WantsVerifier};
 
+use super::TlsError;
 use super::identity::Identity;
 use super::trust::Trust;
-use super::verifier::{Clients, Servers};
-use super::{Sides, TlsError, TlsSettings, TlsVersion};
+use super::verifier::Servers;
 
 /// Ciphers by the names of Go.
 pub(super) const CIPHERS: [(&str, rustls::CipherSuite); 8] = {
@@ -87,68 +86,8 @@ impl ClientFiles {
     }
 }
 
-/// Reads the CAs and revocation lists of a port, and configures both of its sides.
-pub(super) fn load(
-    settings: &TlsSettings,
-    provider: &Arc<CryptoProvider>,
-    identities: Arc<[Identity; 2]>,
-) -> Result<Sides, TlsError> {
-    let versions: Vec<_> = [
-        (TlsVersion::Tls12, &version::TLS12),
-        (TlsVersion::Tls13, &version::TLS13),
-    ]
-    .into_iter()
-    .filter(|(version, _)| (settings.version_min..=settings.version_max).contains(version))
-    .map(|(_, version)| version)
-    .collect();
-    let ca_file = settings.trusted_ca_file.as_deref();
-    let trust = trust(
-        ca_file,
-        settings.trusts_system,
-        settings.crl_file.as_deref(),
-    )?;
-    let builder = ServerConfig::builder_with_provider(Arc::clone(provider))
-        .with_protocol_versions(&versions)
-        .map_err(|_| TlsError::Ciphers)?;
-    let builder = match trust.clone().filter(|_| settings.verifies_clients) {
-        Some(trust) => {
-            // The system's CAs are too many to name.
-            let named = trust.cas.iter().filter(|_| ca_file.is_some());
-            let hints = named.map(|ca| ca.subject_der.clone().into()).collect();
-            builder.with_client_cert_verifier(Arc::new(Clients { trust, hints }))
-        }
-        None => {
-            assert!(
-                !settings.verifies_clients,
-                "clients are verified without CAs"
-            );
-            builder.with_no_client_auth()
-        }
-    };
-    let [as_server, as_client] = &*identities;
-    let mut server = builder.with_cert_resolver(as_server.pair.clone());
-    server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    if settings.verifies_clients {
-        // A resumed session skips the verifier, so it would outlive the client's certificate.
-        server.session_storage = Arc::new(NoServerSessionStorage {});
-        server.send_tls13_tickets = 0;
-    } else if let Ok(ticketer) = Ticketer::new() {
-        // Clients that come back save the signature.
-        server.ticketer = ticketer;
-    }
-    let builder = ClientConfig::builder_with_provider(Arc::clone(provider))
-        .with_protocol_versions(&versions)
-        .map_err(|_| TlsError::Ciphers)?;
-    Ok(Sides {
-        server: Arc::new(server),
-        client: Arc::new(client(builder, trust.clone(), Some(as_client))),
-        identities,
-        trust,
-    })
-}
-
 /// Reads the CAs of a file. Without a file, there are the system's CAs or none.
-fn trust(
+pub fn trust(
     ca_file: Option<&Path>,
     trusts_system: bool,
     crl_file: Option<&Path>,
@@ -162,7 +101,7 @@ fn trust(
     Ok(None)
 }
 
-fn client(
+pub fn client(
     builder: ConfigBuilder<ClientConfig, WantsVerifier>,
     trust: Option<Arc<Trust>>,
     own: Option<&Identity>,
@@ -193,7 +132,7 @@ fn default_provider() -> CryptoProvider {
 }
 
 /// Returns the ciphers to offer. Those of TLS 1.3 are fixed, as in Go.
-pub(super) fn provider(names: &[String]) -> Result<CryptoProvider, TlsError> {
+pub fn provider(names: &[String]) -> Result<CryptoProvider, TlsError> {
     let mut provider = default_provider();
     if names.is_empty() {
         return Ok(provider);
@@ -217,14 +156,14 @@ pub(super) fn provider(names: &[String]) -> Result<CryptoProvider, TlsError> {
     Ok(provider)
 }
 
-pub(super) fn file_error(path: &Path, error: &dyn std::fmt::Display) -> TlsError {
+pub fn file_error(path: &Path, error: &dyn std::fmt::Display) -> TlsError {
     TlsError::File {
         path: path.to_owned(),
         reason: error.to_string(),
     }
 }
 
-pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let found = CertificateDer::pem_file_iter(path)
         .and_then(|certificates| certificates.collect::<Result<Vec<_>, pem::Error>>())
         .map_err(|error| match error {

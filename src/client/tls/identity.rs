@@ -7,29 +7,19 @@ use kontiki_keys::{KeyType, PrivateKey};
 use rustls::sign::{CertifiedKey, Signer, SigningKey, SingleCertAndKey};
 use rustls::{Error, SignatureAlgorithm, SignatureScheme};
 
+use super::TlsError;
 use super::certificate::Certificate;
 use super::expiry::Expiry;
 use super::files::{certificates, file_error};
-use super::{TlsError, TlsSettings};
 
 #[derive(Debug)]
-pub(super) struct Identity {
-    pub(super) pair: Arc<SingleCertAndKey>,
-    pub(super) expiry: Option<Expiry>,
+pub struct Identity {
+    pub pair: Arc<SingleCertAndKey>,
+    pub expiry: Option<Expiry>,
 }
 
 impl Identity {
-    /// Returns the identities of a port: as a server, and as a client of other members.
-    pub(super) fn of_port(settings: &TlsSettings) -> Result<Arc<[Identity; 2]>, TlsError> {
-        let server = (settings.cert_file.clone(), settings.key_file.clone());
-        let client = settings.client_files.as_ref().unwrap_or(&server);
-        Ok(Arc::new([
-            Identity::load(&server.0, &server.1)?,
-            Identity::load(&client.0, &client.1)?,
-        ]))
-    }
-
-    pub(super) fn load(cert: &Path, key: &Path) -> Result<Identity, TlsError> {
+    pub fn load(cert: &Path, key: &Path) -> Result<Identity, TlsError> {
         let chain = certificates(cert)?;
         let leaf = Certificate::parse(&chain[0]).map_err(|error| file_error(cert, &error))?;
         let pem = std::fs::read(key).map_err(|error| file_error(key, &error))?;

@@ -1,37 +1,25 @@
-//! Expiry of the member's own certificates and CAs: a metric, and a warning in time to replace them.
+//! Expiry of a file's certificates, with a warning in time to replace them.
 
 use std::path::{Path, PathBuf};
-use std::sync::LazyLock;
 use std::time::Duration;
 
-use prometheus::IntGaugeVec;
-
 use super::certificate::Certificate;
-use crate::io::meters::gauges;
 
 /// Time before its expiry from which a certificate is due for replacement.
 const NOTICE: Duration = Duration::from_hours(30 * 24);
 const DAY_SECONDS: u64 = 24 * 60 * 60;
 
-static EXPIRY: LazyLock<IntGaugeVec> = LazyLock::new(|| {
-    gauges(
-        "kontiki_certificate_expiry_timestamp_seconds",
-        "Earliest expiry of the certificates loaded from a file, in Unix time.",
-        &["file"],
-    )
-});
-
 /// Certificate of a file that expires first.
 #[derive(Debug)]
-pub(super) struct Expiry {
-    file: PathBuf,
+pub struct Expiry {
+    pub file: PathBuf,
     subject: String,
     /// Last valid second, in Unix time.
-    not_after: i64,
+    pub not_after: i64,
 }
 
 impl Expiry {
-    pub(super) fn of(file: &Path, certificates: &[Certificate]) -> Option<Expiry> {
+    pub fn of(file: &Path, certificates: &[Certificate]) -> Option<Expiry> {
         let first = certificates.iter().min_by_key(|one| one.not_after)?;
         Some(Expiry {
             file: file.to_owned(),
@@ -40,13 +28,8 @@ impl Expiry {
         })
     }
 
-    pub(super) fn publish(&self) {
-        let file = self.file.to_string_lossy();
-        EXPIRY.with_label_values(&[file]).set(self.not_after);
-    }
-
     /// Returns a warning if the certificate is due for replacement. Its text changes once a day until the expiry.
-    pub(super) fn warning(&self, now: Duration) -> Option<String> {
+    pub fn warning(&self, now: Duration) -> Option<String> {
         let left = u64::try_from(self.not_after - now.as_secs().cast_signed());
         let state = match left {
             Ok(left) if left >= NOTICE.as_secs() => return None,

@@ -6,7 +6,7 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 
-use crate::fallback;
+use super::fallback;
 
 const HOSTS_FILE: &str = "/etc/hosts";
 

@@ -24,15 +24,15 @@ const CHAIN_CERTIFICATES_MAX: usize = 10;
 
 /// Trusted CAs and revocation lists.
 #[derive(Debug)]
-pub(super) struct Trust {
-    pub(super) cas: Vec<Certificate>,
+pub struct Trust {
+    pub cas: Vec<Certificate>,
     /// One for each of `cas`, in the same order.
     anchors: Vec<TrustAnchor<'static>>,
     revocations: Revocations,
     /// `None` for the system's CAs.
-    pub(super) expiry: Option<Expiry>,
+    pub expiry: Option<Expiry>,
     /// Faults of the files that do not prevent their use.
-    pub(super) warnings: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 impl Trust {
@@ -271,7 +271,7 @@ mod tests {
     };
 
     use super::*;
-    use crate::io::clock;
+    use crate::clock;
 
     /// Goal: a chain with any changed byte is rejected without a panic, also where the views omit that byte.
     /// So is one that is padded with repetitions.

@@ -1,15 +1,22 @@
-//! Calls to a member, for commands of operators and for discovery. They block their thread, so no core may make them.
+//! The client side of Kontiki's programs. Internal to Kontiki, without a stable interface.
 //!
-//! A [`Client`] has the endpoints and the login. Its [`Channel`] speaks the same HTTP/2 as the server side, without a
-//! runtime.
+//! Commands, the relay, the gateway and the load tool share it. A [`Client`] has the endpoints and the login. Its
+//! [`Channel`] speaks the same HTTP/2 as the server side, without a runtime. Calls, lookups and reads of files block their
+//! thread, so no core may make them.
+
+pub mod clock;
+pub mod dial;
+pub mod metrics;
+pub mod permission;
+pub mod tls;
 
 mod calls;
 mod channel;
 mod cluster;
-mod dial;
 mod error;
 pub mod identity;
 mod line;
+mod lookups;
 mod migration;
 mod retry;
 
@@ -21,9 +28,9 @@ use http::StatusCode;
 use kontiki_engine::base::limits::CLIENT_REASON_CHARS_MAX;
 use kontiki_engine::base::url::Url;
 use kontiki_engine::raft::ReadMode;
-use kontiki_etcd::api::admin;
 use kontiki_etcd::api::pb::kontiki as pb;
 use kontiki_etcd::api::status::{self, Code, Status};
+use kontiki_etcd::api::{admin, framing};
 use kontiki_http2::Fields;
 use rustls::ClientConfig;
 
@@ -32,14 +39,12 @@ pub use self::channel::{Channel, ChannelSettings, KeepAlive};
 pub use self::cluster::{Client, Fallback, Settings, in_parallel};
 pub use self::error::{CallError, ClientError};
 use self::line::Line;
-pub(crate) use self::line::time_left;
+pub use self::line::time_left;
 pub use self::migration::Unstarted;
 pub use self::retry::{NEVER, Retry, TICK, now, wait};
-use crate::datadir::directory::permission;
-pub use crate::io::clock::pause;
+pub use crate::clock::pause;
 use crate::tls::TlsError;
 use crate::tls::access::ClientAccess;
-use crate::wire::grpc;
 
 /// Largest HTTP response, such as that of `/metrics`.
 const PAGE_BYTES_MAX: usize = 16 << 20;
@@ -106,7 +111,7 @@ fn exchange(
     let tls = url.is_secure().then(|| load_tls(access, b"http/1.1"));
     let mut line = Line::connect(
         url,
-        &dial::look_up(url, due)?,
+        &lookups::look_up(url, due)?,
         tls.transpose()?.as_ref(),
         access.connect_time,
         due,
@@ -138,7 +143,7 @@ pub fn load_tls(access: &ClientAccess, protocol: &[u8]) -> Result<Arc<ClientConf
 }
 
 /// Returns the text of an error. If a key or certificate is not readable, adds its owner and the remedy.
-pub(crate) fn tls_error_text(error: &TlsError) -> String {
+pub fn tls_error_text(error: &TlsError) -> String {
     if let TlsError::File { path, .. } = error
         && let Err(denied) = std::fs::File::open(path)
         && denied.kind() == io::ErrorKind::PermissionDenied
@@ -150,7 +155,7 @@ pub(crate) fn tls_error_text(error: &TlsError) -> String {
 
 /// Fields of a response.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ResponseFields {
+pub struct ResponseFields {
     /// HTTP status, with its name.
     http_status: String,
     is_ok: bool,
@@ -169,7 +174,7 @@ impl Fields for ResponseFields {
                     Err(_) => shown(&String::from_utf8_lossy(value)),
                 };
             }
-            b"content-type" => self.is_grpc = grpc::is_grpc(value),
+            b"content-type" => self.is_grpc = framing::is_grpc(value),
             b"grpc-status" => self.code = Some(value.to_vec()),
             b"grpc-message" => self.message = value.to_vec(),
             _ => {}
@@ -179,7 +184,7 @@ impl Fields for ResponseFields {
 
 impl ResponseFields {
     /// Returns the status that ends a call.
-    pub(crate) fn status(&self) -> Status {
+    pub fn status(&self) -> Status {
         let code = Code::ALL
             .into_iter()
             .find(|code| self.code.as_deref() == Some(code.header().as_bytes()));
@@ -190,7 +195,7 @@ impl ResponseFields {
     }
 
     /// Checks the begin of a response. It may be the end too, or no response of gRPC.
-    pub(crate) fn check_begin(&self, end: bool) -> Result<(), ClientError> {
+    pub fn check_begin(&self, end: bool) -> Result<(), ClientError> {
         if !self.is_grpc || !end && !self.is_ok {
             return Err(ClientError::NotGrpc {
                 status: self.http_status.clone(),

@@ -2,24 +2,20 @@
 
 use std::net::IpAddr;
 
-use crate::io::dns::resolve;
-
-/// Names of one certificate that are looked up.
-const LOOKUPS_MAX: usize = 8;
 /// Hosts of one certificate in an error text.
 const SHOWN_MAX: usize = 16;
 
 /// Host names and addresses among the alternative names of a certificate.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Hosts {
-    pub(super) names: Vec<String>,
+pub struct Hosts {
+    pub names: Vec<String>,
     /// IPv4 addresses are never mapped to IPv6 here.
-    pub(super) addresses: Vec<IpAddr>,
+    pub addresses: Vec<IpAddr>,
 }
 
 impl Hosts {
     /// Returns whether the certificate is valid for a host name or an address.
-    pub(super) fn contains(&self, host: &str) -> bool {
+    pub fn contains(&self, host: &str) -> bool {
         let bare = host
             .strip_prefix('[')
             .and_then(|host| host.strip_suffix(']'));
@@ -27,26 +23,6 @@ impl Hosts {
             Ok(address) => self.addresses.contains(&address.to_canonical()),
             Err(_) => self.names.iter().any(|name| matches(name, host)),
         }
-    }
-
-    /// Returns whether the certificate has an address, or a name that resolves to it.
-    pub(super) async fn resolve_to(&self, address: IpAddr) -> bool {
-        let address = address.to_canonical();
-        if self.addresses.contains(&address) {
-            return true;
-        }
-        for name in self
-            .names
-            .iter()
-            .filter(|name| !name.contains('*'))
-            .take(LOOKUPS_MAX)
-        {
-            let found = resolve(name, 0).await;
-            if found.is_ok_and(|found| found.iter().any(|one| one.ip() == address)) {
-                return true;
-            }
-        }
-        false
     }
 
     pub(super) fn shown(&self) -> Vec<String> {

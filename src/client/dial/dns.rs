@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use simple_dns::rdata::{OPT, RData};
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE, header_buffer};
 
-use crate::resolv_conf::ResolvConf;
+use super::resolv_conf::ResolvConf;
 
 /// Size of a response over UDP that queries allow, as in Go. Without EDNS it is 512 bytes.
 const UDP_RESPONSE_BYTES_MAX: u16 = 1_232;

@@ -71,7 +71,7 @@ fn since_boot() -> u64 {
     clippy::disallowed_methods,
     reason = "the one place that reads the clock"
 )]
-pub(crate) fn thread_cpu_time() -> Duration {
+pub fn thread_cpu_time() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     time.try_into().expect("the kernel counts forwards")
 }

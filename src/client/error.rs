@@ -6,8 +6,8 @@ use kontiki_engine::base::url::UrlFault;
 use kontiki_etcd::api::status::{Code, Status};
 use kontiki_http2::Closed;
 
-use super::tls_error_text;
 use crate::tls::TlsError;
+use crate::tls_error_text;
 
 /// Why there is no response.
 #[derive(Debug, thiserror::Error)]

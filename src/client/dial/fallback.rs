@@ -10,9 +10,9 @@ use std::sync::mpsc::channel;
 use std::thread::Builder;
 use std::time::Duration;
 
-use crate::dns::look_up_addresses;
-use crate::hosts::{ask_system, timed_out};
-use crate::resolv_conf::ResolvConf;
+use super::dns::look_up_addresses;
+use super::hosts::{ask_system, timed_out};
+use super::resolv_conf::ResolvConf;
 
 const SOURCES_FILE: &str = "/etc/nsswitch.conf";
 /// Time in which only the C library asks.

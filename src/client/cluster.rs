@@ -14,12 +14,12 @@ use kontiki_etcd::api::pb::Message;
 use kontiki_etcd::api::pb::etcdserverpb::{AuthenticateRequest, MemberListRequest};
 use kontiki_etcd::api::status::{self, Code};
 
-use super::{
+use crate::dial::hosts;
+use crate::tls::access::{ClientAccess, Login};
+use crate::{
     CallError, Channel, ChannelSettings, ClientError, KeepAlive, Request, Retry, TICK, now, pause,
 };
-use super::{dial, identity};
-use crate::io::hosts;
-use crate::tls::access::{ClientAccess, Login};
+use crate::{identity, lookups};
 
 type Outcome<T = ()> = Result<T, CallError>;
 
@@ -64,7 +64,7 @@ pub struct Client {
     channel_settings: ChannelSettings,
     /// Endpoints as typed, with their URLs. The first is in use.
     endpoints: Vec<(String, Url)>,
-    lookups: dial::Lookups,
+    lookups: lookups::Lookups,
     channel: Option<Channel>,
     /// Cluster that each new connection must reach.
     cluster: Option<u64>,
@@ -80,7 +80,7 @@ impl Client {
         let needs_tls = endpoints.iter().any(|(_, url)| url.is_secure());
         let channel_settings = ChannelSettings {
             tls: needs_tls
-                .then(|| super::load_tls(&settings.access, b"h2"))
+                .then(|| crate::load_tls(&settings.access, b"h2"))
                 .transpose()?,
             connect_time: settings.access.connect_time,
             response_bytes_max: settings.response_bytes_max,
@@ -90,7 +90,7 @@ impl Client {
             settings,
             channel_settings,
             endpoints,
-            lookups: dial::Lookups::default(),
+            lookups: lookups::Lookups::default(),
             channel: None,
             cluster: None,
         })
@@ -113,7 +113,7 @@ impl Client {
             settings: self.settings.clone(),
             channel_settings: self.channel_settings.clone(),
             endpoints: self.endpoints.clone(),
-            lookups: dial::Lookups::default(),
+            lookups: lookups::Lookups::default(),
             channel: None,
             cluster: self.cluster,
         }
@@ -127,7 +127,7 @@ impl Client {
     /// Returns the cluster of the endpoint in use, from a single attempt at a connection of its own.
     pub fn identify(&self) -> Result<u64, ClientError> {
         let url = &self.endpoints[0].1;
-        let addresses = dial::look_up(url, self.deadline())?;
+        let addresses = lookups::look_up(url, self.deadline())?;
         let due = now() + self.channel_settings.connect_time;
         let mut channel = Channel::connect(url, &addresses, &self.channel_settings, due)?;
         identity::read(&mut channel, self.settings.is_local, due)
@@ -237,7 +237,7 @@ impl Client {
 
     /// Fetches a page of the endpoint in use. Returns whether its status is a success, and its body.
     pub fn page(&self, path: &str) -> Outcome<(bool, String)> {
-        let (status, body) = super::page(&self.endpoints[0].1, &self.settings.access, path)?;
+        let (status, body) = crate::page(&self.endpoints[0].1, &self.settings.access, path)?;
         Ok((status.is_success(), body))
     }
 
@@ -246,7 +246,7 @@ impl Client {
         let (url, access) = (&self.endpoints[0].1, &self.settings.access);
         let size_bytes_max =
             usize::try_from(self.settings.response_bytes_max).unwrap_or(usize::MAX);
-        let (status, body) = super::form(url, access, (verb, path, form), size_bytes_max)?;
+        let (status, body) = crate::form(url, access, (verb, path, form), size_bytes_max)?;
         Ok((status.as_u16(), body))
     }
 
@@ -275,7 +275,7 @@ impl Client {
         }
         self.channel = Some(channel);
         // Their results would be stale at the next failure.
-        self.lookups = dial::Lookups::default();
+        self.lookups = lookups::Lookups::default();
         Ok(())
     }
 

@@ -47,19 +47,19 @@ pub(super) enum Usage {
 }
 
 #[derive(Debug)]
-pub(super) struct Certificate {
+pub struct Certificate {
     pub(super) der: Vec<u8>,
     /// Subject and issuer as text, which does not depend on their string types.
     pub(super) subject: String,
     pub(super) issuer: String,
-    pub(super) subject_der: Vec<u8>,
+    pub subject_der: Vec<u8>,
     pub(super) serial: BigUint,
     /// First and last valid second, in Unix time.
     pub(super) not_before: i64,
     pub(super) not_after: i64,
     pub(super) key: Result<PublicKey, KeyError>,
-    pub(super) common_name: Option<String>,
-    pub(super) hosts: Hosts,
+    pub common_name: Option<String>,
+    pub hosts: Hosts,
     /// Bytes that the issuer has signed, and its signature.
     pub(super) signed: Vec<u8>,
     pub(super) signature: Vec<u8>,
@@ -87,7 +87,7 @@ pub(super) struct Limits {
 }
 
 impl Certificate {
-    pub(super) fn parse(der: &[u8]) -> Result<Certificate, Rejection> {
+    pub fn parse(der: &[u8]) -> Result<Certificate, Rejection> {
         let Ok(([], parsed)) = parse_x509_certificate(der) else {
             return Err(Rejection::Encoding);
         };

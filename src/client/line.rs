@@ -11,20 +11,20 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustls::{ClientConfig, ClientConnection};
 use socket2::{Domain, SockAddr, Socket, Type};
 
-use super::{ClientError, now};
 use crate::tls::{explain, for_host};
+use crate::{ClientError, now};
 
 /// Bytes of one read.
 const READ_BYTES_MAX: usize = 64 << 10;
 
-pub(super) struct Line {
+pub(crate) struct Line {
     socket: Socket,
     tls: Option<ClientConnection>,
 }
 
 impl Line {
-    /// Connects within `time_max`. `addresses` are those of [`super::dial::look_up`].
-    pub(super) fn connect(
+    /// Connects within `time_max`. `addresses` are those of [`crate::lookups::look_up`].
+    pub(crate) fn connect(
         url: &Url,
         addresses: &[SocketAddr],
         tls: Option<&Arc<ClientConfig>>,
@@ -37,7 +37,7 @@ impl Line {
                 socket.connect_timeout(&SockAddr::unix(file)?, time_max)?;
                 socket
             }
-            None => kontiki_dial::connect(addresses, time_left(due)?.min(time_max))?,
+            None => crate::dial::connect(addresses, time_left(due)?.min(time_max))?,
         };
         socket.set_nonblocking(true)?;
         let session = |tls: &Arc<ClientConfig>| {
@@ -50,7 +50,7 @@ impl Line {
 
     /// Sends from the front of `out`, waits once for the socket, and appends the bytes that have arrived.
     /// Returns false at the end of the connection.
-    pub(super) fn exchange(
+    pub(crate) fn exchange(
         &mut self,
         out: &mut Vec<u8>,
         into: &mut Vec<u8>,
@@ -75,7 +75,7 @@ impl Line {
     }
 
     /// Returns whether the socket has input, or has ended.
-    pub(super) fn is_readable(&self) -> bool {
+    pub(crate) fn is_readable(&self) -> bool {
         let now = Timespec::default();
         poll(&mut [PollFd::new(&self.socket, PollFlags::IN)], Some(&now))
             .is_ok_and(|count| count > 0)
@@ -112,7 +112,7 @@ impl Line {
 }
 
 /// Returns the time until a deadline that has not passed.
-pub(crate) fn time_left(due: Instant) -> Result<Duration, ClientError> {
+pub fn time_left(due: Instant) -> Result<Duration, ClientError> {
     Some(due.since(now()))
         .filter(|left| !left.is_zero())
         .ok_or(ClientError::Late)

@@ -12,14 +12,14 @@ use kontiki_engine::base::Instant;
 use kontiki_engine::base::limits::CLIENT_HEADERS_BYTES_MAX;
 use kontiki_engine::base::url::Url;
 use kontiki_etcd::api::convert::frame;
+use kontiki_etcd::api::framing::Assembler;
 use kontiki_etcd::api::pb::Message;
 use kontiki_etcd::api::status::Code;
-use kontiki_http2::{Connection, Event, Head, Reason, Settings};
+use kontiki_http2::{Connection, Event, Field, Head, Reason, Settings};
 use rustls::ClientConfig;
 
-use super::line::{Line, time_left};
-use super::{ClientError, ResponseFields, authority, now};
-use crate::wire::grpc::{Assembler, field};
+use crate::line::{Line, time_left};
+use crate::{ClientError, ResponseFields, authority, now};
 
 /// Bytes that a member may send ahead of the caller.
 const WINDOW_BYTES: u32 = 4 << 20;
@@ -72,7 +72,7 @@ struct Call {
 impl Channel {
     /// Connects, and waits until the member speaks HTTP/2. After an error no request has reached it.
     /// The URL's host is not looked up: it only names the certificate.
-    pub(crate) fn connect(
+    pub fn connect(
         url: &Url,
         addresses: &[SocketAddr],
         settings: &ChannelSettings,
@@ -117,7 +117,7 @@ impl Channel {
     }
 
     /// Cancels all calls.
-    pub(crate) fn cancel(&mut self) -> Result<(), ClientError> {
+    pub fn cancel(&mut self) -> Result<(), ClientError> {
         for call in self.calls.drain(..) {
             self.connection.reset(call.stream, Reason::CANCEL);
         }
@@ -155,7 +155,11 @@ impl Channel {
         let fields: Vec<_> = fixed
             .iter()
             .chain(metadata)
-            .map(|&(name, value)| field(name, value, false))
+            .map(|&(name, value)| Field {
+                name,
+                value: value.as_bytes(),
+                repeats: false,
+            })
             .collect();
         let head = Head {
             fields: &fields,

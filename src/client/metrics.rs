@@ -4,7 +4,7 @@
 pub struct Metrics(pub String);
 
 /// Returns the value of a label among the labels of a series.
-pub(crate) fn label<'a>(labels: &'a str, name: &str) -> Option<&'a str> {
+pub fn label<'a>(labels: &'a str, name: &str) -> Option<&'a str> {
     let mut pairs = labels.split(['{', ',']);
     pairs.find_map(|pair| {
         pair.strip_prefix(name)?
@@ -42,7 +42,7 @@ impl Metrics {
     }
 
     /// Returns whether the member that has served this page has a connection to a peer.
-    pub(crate) fn is_connected_to(&self, peer: u64) -> bool {
+    pub fn is_connected_to(&self, peer: u64) -> bool {
         let peer = format!("{peer:x}");
         self.series("etcd_network_active_peers")
             .any(|(labels, count)| label(labels, "Remote") == Some(&peer) && count > 0.0)

@@ -29,7 +29,7 @@ pub fn for_host(
 }
 
 /// Returns whether a port accepts a client that sends `host` as its server name (SNI).
-pub(crate) fn is_valid_server_name(host: &str) -> bool {
+pub fn is_valid_server_name(host: &str) -> bool {
     ServerName::try_from(host).is_ok()
 }
 

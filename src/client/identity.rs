@@ -14,7 +14,7 @@ use kontiki_etcd::api::pb::etcdserverpb::{
     ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 
-use crate::client::{Channel, ClientError};
+use crate::{Channel, ClientError};
 
 /// Error of a connection that has reached another cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -42,7 +42,7 @@ pub fn read(channel: &mut Channel, is_local: bool, due: Instant) -> Result<u64, 
 }
 
 /// Like [`read`], but returns the whole header, which also has the member id.
-pub(crate) fn read_header(
+pub fn read_header(
     channel: &mut Channel,
     is_local: bool,
     due: Instant,
@@ -55,7 +55,7 @@ pub(crate) fn read_header(
     )?)
 }
 
-pub(crate) fn request() -> WatchRequest {
+pub fn request() -> WatchRequest {
     let create = WatchCreateRequest {
         key: Bytes::from_static(&[2]),
         range_end: Bytes::from_static(&[1]),
@@ -67,7 +67,7 @@ pub(crate) fn request() -> WatchRequest {
 }
 
 /// Returns the cluster id in the first response to [`request`].
-pub(crate) fn parse(message: Bytes) -> io::Result<u64> {
+pub fn parse(message: Bytes) -> io::Result<u64> {
     Ok(parse_header(message)?.cluster_id)
 }
 

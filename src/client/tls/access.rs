@@ -1,4 +1,4 @@
-//! Settings of this program as the client of a cluster. `config` makes them, and `rpc::client` uses them.
+//! Settings of this program as the client of a cluster.
 
 use std::fmt;
 use std::time::Duration;

@@ -1,7 +1,6 @@
-//! Lookup of a host name, and the TCP connection to one of its addresses. Internal to Kontiki, without a stable interface.
+//! Lookup of a host name, and the TCP connection to one of its addresses.
 //!
-//! Members, commands and the load tool share it, so that they reach every host that etcd's programs reach. Its
-//! functions block: never call them on a core.
+//! Members and clients share it, so that they reach every host that etcd's programs reach.
 
 pub mod dns;
 mod fallback;

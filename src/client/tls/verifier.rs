@@ -19,10 +19,10 @@ use super::trust::Trust;
 
 /// Verifies clients.
 #[derive(Debug)]
-pub(super) struct Clients {
-    pub(super) trust: Arc<Trust>,
+pub struct Clients {
+    pub trust: Arc<Trust>,
     /// Subjects of CAs, by which a client chooses its certificate.
-    pub(super) hints: Vec<DistinguishedName>,
+    pub hints: Vec<DistinguishedName>,
 }
 
 /// Verifies servers. Without CAs it accepts every certificate whose key the server has.

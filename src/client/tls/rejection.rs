@@ -10,7 +10,7 @@ use super::server_name::host_of;
 
 /// Reason why a certificate is rejected.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Rejection {
+pub enum Rejection {
     #[error("a certificate is not valid X.509; reissue it")]
     Encoding,
     /// The subject comes from the other side, so it is shown quoted and shortened.
@@ -20,7 +20,7 @@ pub(super) enum Rejection {
 
 /// Fault of one certificate, as the predicate of a sentence.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Fault {
+pub enum Fault {
     #[error("is malformed: {0}; reissue it")]
     Malformed(&'static str),
     #[error("has expired; renew it")]
