@@ -19,7 +19,7 @@ use kontiki_http2::{Connection, Event, Field, Head, Reason, Settings};
 use rustls::ClientConfig;
 
 use crate::line::{Line, time_left};
-use crate::{ClientError, ResponseFields, authority, now};
+use crate::{ClientError, ResponseFields, now};
 
 /// Bytes that a member may send ahead of the caller.
 const WINDOW_BYTES: u32 = 4 << 20;
@@ -106,6 +106,10 @@ impl Channel {
         Ok(channel)
     }
 
+    pub(crate) fn address(&self) -> Option<SocketAddr> {
+        self.line.address()
+    }
+
     /// Begins a call, and cancels those before. Fails if the member has closed the connection meanwhile.
     pub fn begin(
         &mut self,
@@ -136,17 +140,10 @@ impl Channel {
         path: &str,
         metadata: &[(&'static str, &str)],
     ) -> Result<(), ClientError> {
-        let authority = authority(&self.url);
+        let authority = self.url.authority();
         let fixed = [
             (":method", "POST"),
-            (
-                ":scheme",
-                if self.url.is_secure() {
-                    "https"
-                } else {
-                    "http"
-                },
-            ),
+            (":scheme", self.url.scheme()),
             (":path", path),
             (":authority", &authority),
             ("content-type", "application/grpc"),

@@ -3,7 +3,7 @@
 //! Must never send a write again that a member may have received.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use kontiki_engine::base::Instant;
@@ -13,22 +13,20 @@ use kontiki_engine::keyspace::auth::AuthError;
 use kontiki_etcd::api::pb::Message;
 use kontiki_etcd::api::pb::etcdserverpb::{AuthenticateRequest, MemberListRequest};
 use kontiki_etcd::api::status::{self, Code};
+use rustls::ClientConfig;
 
-use crate::dial::hosts;
+use crate::dialer::Dialer;
 use crate::tls::access::{ClientAccess, Login};
 use crate::{
-    CallError, Channel, ChannelSettings, ClientError, KeepAlive, Request, Retry, TICK, now, pause,
+    CallError, Channel, ChannelSettings, ClientError, KeepAlive, NEVER, Request, Retry, TICK, now,
+    pause,
 };
-use crate::{identity, lookups};
+use crate::{addresses, identity};
 
 type Outcome<T = ()> = Result<T, CallError>;
 
 /// Calls of [`Client::call_each`] in flight. With a round trip of 20 ms, that allows 6,400 calls a second.
 const CALLS_IN_FLIGHT_MAX: usize = 128;
-/// Time after which a call tries its other endpoints beside the lookup of one.
-const LOOKUP_TURN: Duration = Duration::from_millis(250);
-/// Time to connect to an endpoint while the lookup of another is pending.
-const OVERTAKING_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// Credentials for a cluster that has rejected the password of [`ClientAccess::login`].
 #[derive(Clone)]
@@ -51,6 +49,8 @@ pub struct Settings {
     pub token: Option<String>,
     /// If false, a call makes one attempt, and returns its error.
     pub retries: bool,
+    /// Whether the first connection waits without a limit while an endpoint or its name server is silent.
+    pub is_patient: bool,
     /// Reports a failed connection, and with `logs_calls` each call.
     pub log: Option<fn(level: &str, endpoint: &str, text: &str)>,
     pub logs_calls: bool,
@@ -61,10 +61,10 @@ pub struct Settings {
 
 pub struct Client {
     pub settings: Settings,
-    channel_settings: ChannelSettings,
+    /// Configuration for the endpoints that ask for TLS.
+    pub(crate) tls: Option<Arc<ClientConfig>>,
     /// Endpoints as typed, with their URLs. The first is in use.
     endpoints: Vec<(String, Url)>,
-    lookups: lookups::Lookups,
     channel: Option<Channel>,
     /// Cluster that each new connection must reach.
     cluster: Option<u64>,
@@ -78,19 +78,13 @@ impl Client {
             .map(|name| endpoint(name.trim(), settings.prefers_tls))
             .collect::<Outcome<Vec<_>>>()?;
         let needs_tls = endpoints.iter().any(|(_, url)| url.is_secure());
-        let channel_settings = ChannelSettings {
-            tls: needs_tls
-                .then(|| crate::load_tls(&settings.access, b"h2"))
-                .transpose()?,
-            connect_time: settings.access.connect_time,
-            response_bytes_max: settings.response_bytes_max,
-            keep_alive: settings.keep_alive,
-        };
+        let tls = needs_tls
+            .then(|| settings.access.files.load(b"h2"))
+            .transpose();
         Ok(Client {
             settings,
-            channel_settings,
+            tls: tls.map_err(|error| ClientError::Tls(error.into()))?,
             endpoints,
-            lookups: lookups::Lookups::default(),
             channel: None,
             cluster: None,
         })
@@ -111,9 +105,8 @@ impl Client {
     pub fn fork(&self) -> Client {
         Client {
             settings: self.settings.clone(),
-            channel_settings: self.channel_settings.clone(),
+            tls: self.tls.clone(),
             endpoints: self.endpoints.clone(),
-            lookups: lookups::Lookups::default(),
             channel: None,
             cluster: self.cluster,
         }
@@ -126,11 +119,13 @@ impl Client {
 
     /// Returns the cluster of the endpoint in use, from a single attempt at a connection of its own.
     pub fn identify(&self) -> Result<u64, ClientError> {
-        let url = &self.endpoints[0].1;
-        let addresses = lookups::look_up(url, self.deadline())?;
-        let due = now() + self.channel_settings.connect_time;
-        let mut channel = Channel::connect(url, &addresses, &self.channel_settings, due)?;
-        identity::read(&mut channel, self.settings.is_local, due)
+        let dialer = Dialer {
+            cluster: None,
+            attempt_time: self.settings.access.connect_time,
+            ..self.dialer()
+        };
+        let mut channel = dialer.connect(self.url(), self.deadline())?;
+        identity::read(&mut channel, dialer.is_local, now() + dialer.attempt_time)
     }
 
     /// Returns a client for each endpoint, or for each client URL of the whole cluster.
@@ -161,6 +156,10 @@ impl Client {
     /// Returns the endpoint in use, as it was typed.
     pub fn endpoint(&self) -> &str {
         &self.endpoints[0].0
+    }
+
+    pub(crate) fn url(&self) -> &Url {
+        &self.endpoints[0].1
     }
 
     /// Returns the deadline of a request that begins now.
@@ -211,6 +210,7 @@ impl Client {
     /// Begins a streaming call, with a fresh token.
     pub fn stream(&mut self, path: &str, metadata: &[(&'static str, &str)]) -> Outcome {
         self.log_in()?;
+        self.connect_patiently()?;
         Ok(self.begin(path, metadata, self.deadline())?)
     }
 
@@ -235,47 +235,9 @@ impl Client {
             .unwrap_or(false)
     }
 
-    /// Fetches a page of the endpoint in use. Returns whether its status is a success, and its body.
-    pub fn page(&self, path: &str) -> Outcome<(bool, String)> {
-        let (status, body) = crate::page(&self.endpoints[0].1, &self.settings.access, path)?;
-        Ok((status.is_success(), body))
-    }
-
-    /// Makes a request of the v2 API at the endpoint in use. Returns the status and the body of the response.
-    pub fn form(&self, verb: &str, path: &str, form: &str) -> Result<(u16, String), ClientError> {
-        let (url, access) = (&self.endpoints[0].1, &self.settings.access);
-        let size_bytes_max =
-            usize::try_from(self.settings.response_bytes_max).unwrap_or(usize::MAX);
-        let (status, body) = crate::form(url, access, (verb, path, form), size_bytes_max)?;
-        Ok((status.as_u16(), body))
-    }
-
-    /// Fetches the metrics of the endpoint in use. They are empty if it has none.
-    pub fn metrics(&self) -> String {
-        self.page("/metrics").unwrap_or_default().1
-    }
-
     /// Makes a single attempt at a new connection to the endpoint in use.
     pub fn connect(&mut self, due: Instant) -> Result<(), ClientError> {
-        self.connect_by(due, due)
-    }
-
-    fn connect_by(&mut self, lookup_due: Instant, due: Instant) -> Result<(), ClientError> {
-        let url = &self.endpoints[0].1;
-        let addresses = self.lookups.wait(url, lookup_due)?;
-        // Leaves time for further attempts. The dial timeout excludes the lookup, which a retry would not speed up.
-        let due = match self.settings.retries {
-            true => due.min(now() + self.channel_settings.connect_time),
-            false => due,
-        };
-        let mut channel = Channel::connect(url, &addresses, &self.channel_settings, due)?;
-        if let Some(expected) = self.cluster {
-            let found = identity::read(&mut channel, self.settings.is_local, due)?;
-            identity::check(found, expected).map_err(std::io::Error::from)?;
-        }
-        self.channel = Some(channel);
-        // Their results would be stale at the next failure.
-        self.lookups = lookups::Lookups::default();
+        self.channel = Some(self.dialer().connect(self.url(), due)?);
         Ok(())
     }
 
@@ -287,6 +249,7 @@ impl Client {
     /// Closes the connection, and makes the next endpoint the one in use.
     pub fn fail_over(&mut self) {
         self.channel = None;
+        addresses::forget(self.url());
         self.endpoints.rotate_left(1);
     }
 
@@ -344,6 +307,7 @@ impl Client {
     }
 
     fn call_any<R: Request>(&mut self, request: &R) -> Result<R::Response, ClientError> {
+        self.connect_patiently()?;
         let due = self.deadline();
         // The last pause ends before the deadline.
         let time = self.settings.access.call_time.saturating_sub(TICK);
@@ -394,53 +358,75 @@ impl Client {
         Ok(())
     }
 
-    /// Begins a call at the first endpoint that accepts a connection. Tries them in turn until the deadline.
+    /// Begins a call on the present connection, or else on a new one.
     fn begin(
         &mut self,
         path: &str,
         metadata: &[(&'static str, &str)],
         due: Instant,
     ) -> Result<(), ClientError> {
-        let begin = |client: &mut Client| client.begin_here(path, metadata, true);
-        if begin(self).is_ok() {
+        if self.begin_here(path, metadata, true).is_ok() {
             return Ok(());
         }
         if !self.settings.retries {
             self.connect(due)?;
-            return begin(self);
+            return self.begin_here(path, metadata, true);
         }
-        let (mut failures, mut reported) = (0, BTreeSet::new());
-        while let Err(error) = self.connect_in_turn(due).and_then(|()| begin(self)) {
-            let (name, url) = &self.endpoints[0];
-            if !self.lookups.is_pending(url) && reported.insert(name.clone()) {
-                self.log("warn", &format!("cannot connect: {error}"));
+        loop {
+            self.connect_any(due, false)?;
+            if self.begin_here(path, metadata, true).is_ok() {
+                return Ok(());
             }
             self.fail_over();
-            failures += 1;
-            if failures % self.endpoints.len() == 0 {
-                pause(TICK);
-            }
-            if now() >= due {
-                for (_, url) in self
-                    .endpoints
-                    .iter()
-                    .filter(|(_, url)| self.lookups.is_pending(url))
-                {
-                    self.log("warn", &hosts::timed_out(url.host()).to_string());
-                }
-                return Err(ClientError::Late);
-            }
+            pause(TICK);
         }
+    }
+
+    /// Makes the first connection of a patient client, before the time of its call begins.
+    fn connect_patiently(&mut self) -> Result<(), ClientError> {
+        match std::mem::take(&mut self.settings.is_patient) {
+            true => self.connect_any(self.deadline(), true),
+            false => Ok(()),
+        }
+    }
+
+    /// Makes the endpoint that responds first the one in use.
+    fn connect_any(&mut self, due: Instant, is_patient: bool) -> Result<(), ClientError> {
+        let urls = Vec::from_iter(self.endpoints.iter().map(|(_, url)| url));
+        let patience = is_patient.then_some(self.settings.access.call_time);
+        let mut reported = BTreeSet::new();
+        let report = |index: usize, error| {
+            if let Some(log) = self.settings.log.filter(|_| reported.insert(index)) {
+                log(
+                    "warn",
+                    &self.endpoints[index].0,
+                    &format!("cannot connect: {error}"),
+                );
+            }
+        };
+        let (index, channel) = self.dialer().connect_any(&urls, due, patience, report)?;
+        self.endpoints.rotate_left(index);
+        self.channel = Some(channel);
         Ok(())
     }
 
-    /// Makes an attempt that leaves a slow lookup pending, and does not keep the pending ones of other endpoints waiting.
-    fn connect_in_turn(&mut self, due: Instant) -> Result<(), ClientError> {
-        let due = match self.lookups.is_overtaken_by(&self.endpoints[0].1) {
-            true => due.min(now() + OVERTAKING_TIME_MAX),
-            false => due,
-        };
-        self.connect_by(due.min(now() + LOOKUP_TURN), due)
+    fn dialer(&self) -> Dialer {
+        let settings = &self.settings;
+        Dialer {
+            settings: ChannelSettings {
+                tls: self.tls.clone(),
+                connect_time: settings.access.connect_time,
+                response_bytes_max: settings.response_bytes_max,
+                keep_alive: settings.keep_alive,
+            },
+            cluster: self.cluster,
+            is_local: settings.is_local,
+            // Leaves time for further attempts.
+            attempt_time: match settings.retries {
+                true => settings.access.connect_time,
+                false => NEVER.since(now()),
+            },
+        }
     }
 
     /// Begins a call on the present connection. If `is_alone`, cancels all others.
@@ -473,16 +459,10 @@ impl Client {
             true => self.channel()?.begin(path, &metadata)?,
             false => self.channel()?.begin_another(path, &metadata)?,
         }
-        if self.settings.logs_calls {
-            self.log("debug", path);
+        if let Some(log) = self.settings.log.filter(|_| self.settings.logs_calls) {
+            log("debug", self.endpoint(), path);
         }
         Ok(())
-    }
-
-    fn log(&self, level: &str, text: &str) {
-        if let Some(log) = self.settings.log {
-            log(level, self.endpoint(), text);
-        }
     }
 
     fn channel(&mut self) -> Result<&mut Channel, ClientError> {

@@ -4,6 +4,7 @@
 //! [`Channel`] speaks the same HTTP/2 as the server side, without a runtime. Calls, lookups and reads of files block their
 //! thread, so no core may make them.
 
+pub mod addresses;
 pub mod clock;
 pub mod dial;
 pub mod metrics;
@@ -13,41 +14,33 @@ pub mod tls;
 mod calls;
 mod channel;
 mod cluster;
+mod dialer;
 mod error;
 pub mod identity;
 mod line;
-mod lookups;
 mod migration;
+mod page;
 mod retry;
 
 use std::io;
-use std::sync::Arc;
 
-use base64::prelude::{BASE64_STANDARD, Engine};
 use http::StatusCode;
 use kontiki_engine::base::limits::CLIENT_REASON_CHARS_MAX;
-use kontiki_engine::base::url::Url;
 use kontiki_engine::raft::ReadMode;
 use kontiki_etcd::api::pb::kontiki as pb;
 use kontiki_etcd::api::status::{self, Code, Status};
 use kontiki_etcd::api::{admin, framing};
 use kontiki_http2::Fields;
-use rustls::ClientConfig;
 
 pub use self::calls::{Request, Response};
 pub use self::channel::{Channel, ChannelSettings, KeepAlive};
 pub use self::cluster::{Client, Fallback, Settings, in_parallel};
 pub use self::error::{CallError, ClientError};
-use self::line::Line;
 pub use self::line::time_left;
 pub use self::migration::Unstarted;
 pub use self::retry::{NEVER, Retry, TICK, now, wait};
 pub use crate::clock::pause;
 use crate::tls::TlsError;
-use crate::tls::access::ClientAccess;
-
-/// Largest HTTP response, such as that of `/metrics`.
-const PAGE_BYTES_MAX: usize = 16 << 20;
 
 /// Returns a member's current mode of linearizable reads.
 pub fn read_mode(client: &mut Client) -> Result<ReadMode, ClientError> {
@@ -64,82 +57,6 @@ pub fn set_read_mode(client: &mut Client, wanted: ReadMode) -> Result<ReadMode, 
 
 fn mode(answer: pb::ReadModeResponse) -> Result<ReadMode, ClientError> {
     admin::mode(answer.mode).ok_or(ClientError::Nonsense)
-}
-
-/// Fetches a page such as `/readyz`. Returns its status and its body.
-pub fn page(
-    url: &Url,
-    access: &ClientAccess,
-    path: &str,
-) -> Result<(StatusCode, String), ClientError> {
-    exchange(url, access, &format!("GET {path}"), "\r\n", PAGE_BYTES_MAX)
-}
-
-/// Sends a form, with the login as Basic credentials. Returns the status and the body of the response.
-pub fn form(
-    url: &Url,
-    access: &ClientAccess,
-    (verb, path, form): (&str, &str, &str),
-    size_bytes_max: usize,
-) -> Result<(StatusCode, String), ClientError> {
-    let credentials = access.login.as_ref().map_or_else(String::new, |login| {
-        let encoded = BASE64_STANDARD.encode(format!("{}:{}", login.user, login.password));
-        format!("Authorization: Basic {encoded}\r\n")
-    });
-    let rest = format!(
-        "{credentials}Content-Type: application/x-www-form-urlencoded\r\nContent-Length: {}\r\n\r\n{form}",
-        form.len()
-    );
-    exchange(
-        url,
-        access,
-        &format!("{verb} {path}"),
-        &rest,
-        size_bytes_max,
-    )
-}
-
-/// Makes one HTTP request. `rest` follows its field `Host`.
-fn exchange(
-    url: &Url,
-    access: &ClientAccess,
-    verb_and_path: &str,
-    rest: &str,
-    size_bytes_max: usize,
-) -> Result<(StatusCode, String), ClientError> {
-    let due = now() + access.call_time;
-    let tls = url.is_secure().then(|| load_tls(access, b"http/1.1"));
-    let mut line = Line::connect(
-        url,
-        &lookups::look_up(url, due)?,
-        tls.transpose()?.as_ref(),
-        access.connect_time,
-        due,
-    )?;
-    // With version 1.0 the body has no chunks, and ends with the connection.
-    let mut request = format!(
-        "{verb_and_path} HTTP/1.0\r\nHost: {}\r\n{rest}",
-        authority(url)
-    )
-    .into_bytes();
-    let mut response = Vec::new();
-    while line.exchange(&mut request, &mut response, time_left(due)?)? {
-        if response.len() > size_bytes_max {
-            return Err(ClientError::Nonsense);
-        }
-    }
-    let response = String::from_utf8_lossy(&response);
-    let (head, body) = response.split_once("\r\n\r\n").ok_or(ClientError::Closed)?;
-    let status = head
-        .split(' ')
-        .nth(1)
-        .and_then(|status| status.parse().ok());
-    Ok((status.ok_or(ClientError::Nonsense)?, body.to_owned()))
-}
-
-/// Reads the certificates of a client that speaks `protocol`.
-pub fn load_tls(access: &ClientAccess, protocol: &[u8]) -> Result<Arc<ClientConfig>, ClientError> {
-    Ok(access.files.load(protocol).map_err(Box::new)?)
 }
 
 /// Returns the text of an error. If a key or certificate is not readable, adds its owner and the remedy.
@@ -221,16 +138,6 @@ impl ResponseFields {
     }
 }
 
-/// Host and port as a request names them.
-fn authority(member: &Url) -> String {
-    let (host, port) = (member.host(), member.port());
-    if host.contains(':') {
-        format!("[{host}]:{port}")
-    } else {
-        format!("{host}:{port}")
-    }
-}
-
 /// Makes a text of the peer fit for a terminal: of limited length, and without control characters.
 pub fn shown(text: &str) -> String {
     let visible = |letter: char| match letter {
@@ -253,23 +160,13 @@ mod tests {
     use std::net::TcpListener;
     use std::time::Duration;
 
+    use kontiki_engine::base::url::Url;
+
     use super::*;
+    use crate::tls::access::ClientAccess;
 
     /// No connection on loopback takes so long.
     const PATIENCE: Duration = Duration::from_secs(3);
-
-    /// Goal: a member is named as HTTP wants it, however its URL is spelt.
-    #[test]
-    fn authorities() {
-        let check = |url: &str, expected: &str| {
-            let url = Url::parse(url).expect("a URL");
-            assert_eq!(authority(&url), expected);
-        };
-        check("http://member:2379", "member:2379");
-        check("HTTP://Member:2379", "Member:2379");
-        check("http://10.0.0.1:1", "10.0.0.1:1");
-        check("http://[::1]:2379", "[::1]:2379");
-    }
 
     /// Goal: what is shown of a text has an end and moves no cursor.
     #[test]

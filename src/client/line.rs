@@ -23,7 +23,7 @@ pub(crate) struct Line {
 }
 
 impl Line {
-    /// Connects within `time_max`. `addresses` are those of [`crate::lookups::look_up`].
+    /// Connects within `time_max`. A Unix socket has no `addresses`.
     pub(crate) fn connect(
         url: &Url,
         addresses: &[SocketAddr],
@@ -46,6 +46,11 @@ impl Line {
         };
         let tls = tls.map(session).transpose()?;
         Ok(Line { socket, tls })
+    }
+
+    /// Returns the address of the server, unless this is a Unix socket.
+    pub(crate) fn address(&self) -> Option<SocketAddr> {
+        self.socket.peer_addr().ok()?.as_socket()
     }
 
     /// Sends from the front of `out`, waits once for the socket, and appends the bytes that have arrived.

@@ -117,6 +117,13 @@ impl Flags {
         Ok(Client::new(self.settings()?, &self.members()?)?)
     }
 
+    /// Returns a client for a command for which etcdctl has no timeout. `--command-timeout` still limits it.
+    pub(crate) fn patient_client(&self) -> Outcome<Client> {
+        let mut client = self.client()?;
+        client.settings.is_patient = self.command_timeout.is_none();
+        Ok(client)
+    }
+
     pub(crate) fn settings(&self) -> Outcome<Settings> {
         if self.cert.is_some() != self.key_file.is_some() {
             return Err(Failure::arguments(
@@ -152,6 +159,7 @@ impl Flags {
             token: self.auth_jwt_token.clone(),
             fallback: None,
             retries: true,
+            is_patient: false,
             log: Some(log),
             logs_calls: self.debug,
             shard: self.shard,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kontiki_client::metrics::Metrics;
 use kontiki_client::tls::ClientFiles;
-use kontiki_client::{Client, ClientError, Request, Retry, Unstarted, now, page, shown};
+use kontiki_client::{Client, ClientError, Request, Retry, Unstarted, now, shown};
 use kontiki_engine::keyspace::auth::AuthError;
 use kontiki_engine::shard::event::{MigrationRefusal, Refusal};
 use kontiki_etcd::api::pb::etcdserverpb::{self as pb, Member};
@@ -77,6 +77,10 @@ impl<'a> Cluster<'a> {
         self.call(host, &MigrationRequest {})
     }
 
+    fn client(&self, host: &Host) -> Result<Client, ClientError> {
+        Ok(Client::without_retries(&url_of(host), &self.access)?)
+    }
+
     pub(super) fn status(&self, host: &Host) -> Result<pb::StatusResponse, ClientError> {
         self.call(host, &pb::StatusRequest {})
     }
@@ -87,8 +91,8 @@ impl<'a> Cluster<'a> {
 
     /// Returns the member's metrics. They are empty if it does not respond, or if its client port serves no pages.
     pub(super) fn metrics(&self, host: &Host) -> Metrics {
-        let response = page(&url_of(host), &self.access, "/metrics");
-        Metrics(response.map(|(_, text)| text).unwrap_or_default())
+        let client = self.client(host);
+        client.map_or(Metrics(String::new()), |client| client.metrics())
     }
 
     /// Returns the users, or `None` if authentication is enabled.
@@ -146,7 +150,7 @@ impl<'a> Cluster<'a> {
     /// Makes a read that a member with `--migrate-from` passes to its source.
     /// Returns false if the source rejects it, because the member has no certificate of the source's root.
     fn read_as_client(&self, host: &Host) -> Result<bool, ClientError> {
-        match Client::without_retries(&url_of(host), &self.access)?.call(&health_read()) {
+        match self.client(host)?.call(&health_read()) {
             Err(error) if error.is(AuthError::UserEmpty) => Ok(false),
             response => Ok(response.map(|_| true)?),
         }
@@ -194,11 +198,7 @@ impl<'a> Cluster<'a> {
 
     /// Succeeds if the member votes and has caught up in each shard.
     fn probe_all_shards(&self, host: &Host) -> Result<(), ClientError> {
-        match page(
-            &url_of(host),
-            &self.access,
-            "/readyz?exclude=data_corruption",
-        )? {
+        match self.client(host)?.page("/readyz?exclude=data_corruption")? {
             // With --listen-client-http-urls this port has no pages.
             (status, _) if status.is_success() || status.is_client_error() => self.probe(host),
             // --migrate-from permits no shards. If it is the fault, the next step may remove it.
@@ -274,7 +274,7 @@ impl<'a> Cluster<'a> {
 
     /// Calls the member itself, and never the source of its migration.
     fn call<R: Request>(&self, host: &Host, request: &R) -> Result<R::Response, ClientError> {
-        let mut client = Client::without_retries(&url_of(host), &self.access)?;
+        let mut client = self.client(host)?;
         client.settings.is_local = true;
         Ok(client.call(request)?)
     }

@@ -102,7 +102,7 @@ fn passage(member: &mut Client, state: &MigrationResponse) -> Passage {
         true => renew_nothing(member),
         false => read_header(member, ""),
     };
-    let foreign_count = Metrics(member.metrics()).sum("kontiki_migration_foreign_urls");
+    let foreign_count = member.metrics().sum("kontiki_migration_foreign_urls");
     match header {
         Err(error) if error.is(refusal(MigrationRefusal::IsCopy)) => Passage::Rejected,
         Err(Failure::Client(error)) if error.cause().is(NOT_FOR_LEARNERS) => Passage::Rejected,
@@ -155,7 +155,7 @@ pub(super) fn warn_of_clients(source: &mut Client, target: &mut Client) {
 /// Adds up a number from the metrics of each member. Drops the URLs that have none, because they may be slow to fail.
 fn sum(members: &mut Vec<Client>, count: fn(&Metrics) -> f64) -> f64 {
     let counts = in_parallel(members.iter_mut(), |member| {
-        let page = Metrics(member.metrics());
+        let page = member.metrics();
         let (id, _) = page.series("etcd_server_id").next()?;
         Some((id.to_owned(), count(&page)))
     });

@@ -147,8 +147,8 @@ fn scrape(members: &mut [Client]) -> Result<Vec<(String, Metrics)>, Error> {
     let read = |client: &mut Client| {
         let endpoint = client.endpoint().to_owned();
         match client.page("/metrics") {
-            Ok((true, body)) => Ok((endpoint, Metrics(body))),
-            Ok((false, _)) => Err(Error::Scrape(
+            Ok((status, body)) if status.is_success() => Ok((endpoint, Metrics(body))),
+            Ok(_) => Err(Error::Scrape(
                 endpoint,
                 Failure::error("the HTTP status is an error"),
             )),

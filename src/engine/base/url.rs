@@ -138,6 +138,21 @@ impl Url {
     pub fn is_secure(&self) -> bool {
         self.is_secure
     }
+
+    /// Returns the scheme of a request.
+    #[must_use]
+    pub fn scheme(&self) -> &'static str {
+        if self.is_secure { "https" } else { "http" }
+    }
+
+    /// Returns host and port as a request names them.
+    #[must_use]
+    pub fn authority(&self) -> String {
+        match self.host.contains(':') {
+            true => format!("[{}]:{}", self.host, self.port),
+            false => format!("{}:{}", self.host, self.port),
+        }
+    }
 }
 
 /// Returns the file of a Unix socket, and whether it is for TLS.
@@ -239,6 +254,19 @@ mod tests {
         check("http://localhost:2380?a", Err(UrlFault::Path));
         check("http://user@localhost:2380", Err(UrlFault::User));
         check("", Err(UrlFault::Scheme));
+    }
+
+    /// Goal: a member is named as HTTP wants it, however its URL is spelt.
+    #[test]
+    fn authorities() {
+        let check = |url: &str, expected: &str| {
+            let url = Url::parse(url).expect("a URL");
+            assert_eq!(url.authority(), expected);
+        };
+        check("http://member:2379", "member:2379");
+        check("HTTP://Member:2379", "Member:2379");
+        check("http://10.0.0.1:1", "10.0.0.1:1");
+        check("http://[::1]:2379", "[::1]:2379");
     }
 
     /// Goal: only addresses are listened on, and `localhost` is one of them.

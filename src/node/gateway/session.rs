@@ -159,8 +159,8 @@ impl Target {
     }
 
     fn connect(&self, tls: Option<Arc<ClientConfig>>) -> Result<Session, ClientError> {
-        let authority = self.url.as_str().rsplit('/').next().unwrap_or_default();
-        let url = Url::parse_endpoint(authority, tls.is_some()).expect("only the scheme is new");
+        let url = Url::parse_endpoint(&self.url.authority(), tls.is_some())
+            .expect("only the scheme is new");
         let settings = ChannelSettings {
             tls,
             connect_time: PROBE_TIME,

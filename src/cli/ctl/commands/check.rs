@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
-use kontiki_client::metrics::Metrics;
 use kontiki_client::{CallError, Client, in_parallel, now, pause};
 use kontiki_engine::base::limits::MIB;
 use kontiki_etcd::api::pb::etcdserverpb as pb;
@@ -175,7 +174,8 @@ fn datascale(client: &mut Client, options: &Options, prefix: &str) -> Outcome<bo
     };
     let first = client.fork();
     let memory = || {
-        Metrics(first.metrics())
+        first
+            .metrics()
             .sum("process_resident_memory_bytes")
             .ok_or_else(|| {
                 Failure::error(format!(

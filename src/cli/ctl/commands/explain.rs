@@ -6,7 +6,6 @@
 use std::io::ErrorKind;
 
 use clap::Args;
-use kontiki_client::metrics::Metrics;
 use kontiki_client::{Client, ClientError, in_parallel, shown};
 use kontiki_engine::keyspace::auth::AuthError;
 use kontiki_etcd::api::pb::etcdserverpb::{Member, MemberListRequest, StatusRequest};
@@ -227,7 +226,7 @@ fn gather(member: &mut Client) -> Result<Facts, ClientError> {
             .call(&StatusRequest {})
             .map_err(|failure| failure.to_string()),
         members: Vec::new(),
-        metrics: Metrics(member.metrics()),
+        metrics: member.metrics(),
         complaints: Vec::new(),
     };
     if let Ok(status) = &facts.status {
@@ -273,8 +272,8 @@ fn silent_peers(member: &Client, facts: &Facts) -> Vec<Finding> {
 /// Returns the reason why a page reports no success.
 fn complaint(member: &Client, path: &str) -> Option<String> {
     let reason = match member.page(path) {
-        Ok((true, _)) => return None,
-        Ok((false, body)) => body
+        Ok((status, _)) if status.is_success() => return None,
+        Ok((_, body)) => body
             .trim()
             .lines()
             .filter(|line| !line.starts_with("[+]"))

@@ -83,7 +83,7 @@ impl DestinationFlags {
         flags.login = self.dest_user.clone();
         flags.password = self.dest_password.clone();
         flags.auth_jwt_token = None;
-        flags.client()
+        flags.patient_client()
     }
 }
 
@@ -100,7 +100,7 @@ impl Mirror {
             change_count: 0,
             report_due: now() + REPORT_INTERVAL,
         };
-        let mut source = flags.client()?;
+        let mut source = flags.patient_client()?;
         let start_revision = if self.rev > 1 {
             self.rev
         } else {

@@ -45,7 +45,7 @@ impl Snapshot {
     pub(super) fn run(self, flags: &Flags) -> Outcome {
         match self {
             Snapshot::Save { file } => {
-                let client = flags.client()?;
+                let client = flags.patient_client()?;
                 let due = flags.command_timeout.map_or(NEVER, |time| now() + time);
                 save(client, &file, due).map_err(|failure| Failure::new(EXIT_INTERRUPTED, failure))
             }

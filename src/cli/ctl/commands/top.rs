@@ -129,7 +129,7 @@ impl Reading {
         let metrics = match status {
             // The page would take another timeout.
             Err(CallError::Call(ClientError::Late)) => Metrics(String::new()),
-            _ => Metrics(member.metrics()),
+            _ => member.metrics(),
         };
         Reading {
             status,

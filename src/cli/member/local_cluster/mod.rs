@@ -10,6 +10,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kontiki_client::Client;
 use kontiki_client::metrics::Metrics;
 use kontiki_node::config::{ClientAccess, ConfigError, Invocation, Url};
 use kontiki_node::datadir::directory::permission;
@@ -140,7 +141,10 @@ fn is_healthy(member: &Process, access: &ClientAccess) -> bool {
 /// Returns the body of a member's page, if the request succeeds.
 fn page(member: &Process, access: &ClientAccess, path: &str) -> Option<String> {
     let url = Url::parse_endpoint(&member.plan.endpoint, access.files.ca_file.is_some());
-    let (status, body) = kontiki_client::page(&url.expect("a loopback address"), access, path).ok()?;
+    let (status, body) = Client::without_retries(&url.expect("a loopback address"), access)
+        .ok()?
+        .page(path)
+        .ok()?;
     status.is_success().then_some(body)
 }
 

@@ -18,25 +18,21 @@ use super::route::{self, Certificate};
 use super::{MigrationSource, probe};
 use crate::calls::connections::Admission;
 use crate::calls::edge::Edge;
-use crate::io::dns::resolve;
+use crate::io::background::run_background;
 use crate::io::executor::timeout;
-use crate::io::hosts;
 use crate::io::net::TcpStream;
 use crate::limits::{EDGE_OUTPUT_BYTES_MAX, EDGE_STREAM_TURN_BYTES};
 use crate::tls::Connector;
 use crate::wire::{Liveness, Wire, time};
-use kontiki_client::ResponseFields;
-use kontiki_client::identity;
+use kontiki_client::{NEVER, ResponseFields, addresses, identity};
 
 /// Bytes of one response that may wait for the client.
 const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 const CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
 /// Time for TCP to connect to one address.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
-/// Time for each step at one URL: the lookup, TCP and TLS, and the cluster id.
+/// Time for each step at one URL: the lookup unless no other URL is left, TCP and TLS, and the cluster id.
 const DIAL_TIME_MAX: Duration = Duration::from_secs(3);
-/// Time for the lookup if no other URL is left. A silent name server takes 5 s.
-const LAST_LOOKUP_TIME_MAX: Duration = Duration::from_secs(10);
 /// Silence of the source before a ping, and time for the response. By default, etcd allows one ping in 5 seconds.
 const PINGS: (Duration, Duration) = (Duration::from_secs(6), Duration::from_secs(4));
 
@@ -71,20 +67,27 @@ impl Link {
         is_last_url: bool,
     ) -> io::Result<Link> {
         let dial = |addresses| Link::dial_any(&edge, &source, place, addresses, cluster, &name);
-        let mut failed = None;
-        if let Some(known) = source.address(place) {
-            match dial(vec![known]).await {
-                Ok(link) => return Ok(link),
-                Err(error) => failed = Some((known, error)),
+        let url = source.url(place);
+        let due = || {
+            if is_last_url {
+                NEVER
+            } else {
+                edge.clock.now() + DIAL_TIME_MAX
             }
-        }
-        let mut addresses = look_up(source.url(place), is_last_url).await?;
-        match failed.filter(|(known, _)| addresses.contains(known)) {
-            Some((known, error)) => {
-                addresses.retain(|address| *address != known);
-                dial(addresses).await.or(Err(error))
-            }
-            None => dial(addresses).await,
+        };
+        let Some(old) = addresses::known(url) else {
+            return dial(look_up(url.clone(), due()).await?).await;
+        };
+        let error = match dial(old.clone()).await {
+            Ok(link) => return Ok(link),
+            Err(error) => error,
+        };
+        addresses::forget(url);
+        let mut new = look_up(url.clone(), due()).await?;
+        new.retain(|address| !old.contains(address));
+        match new.is_empty() {
+            true => Err(error),
+            false => dial(new).await,
         }
     }
 
@@ -128,7 +131,7 @@ impl Link {
         };
         let found = timeout(DIAL_TIME_MAX, probe::cluster_id(&mut link, edge)).await;
         identity::check(found.map_err(io::Error::other)??, cluster)?;
-        source.set_address(place, Some(address));
+        addresses::remember(source.url(place), address);
         Ok(link)
     }
 
@@ -215,13 +218,8 @@ impl Link {
     }
 }
 
-async fn look_up(url: &Url, is_last_url: bool) -> io::Result<Vec<SocketAddr>> {
-    let time_max = match is_last_url {
-        true => LAST_LOOKUP_TIME_MAX,
-        false => DIAL_TIME_MAX,
-    };
-    let found = timeout(time_max, resolve(url.host(), url.port())).await;
-    found.map_err(|_| hosts::timed_out(url.host()))?
+async fn look_up(url: Url, due: Instant) -> io::Result<Vec<SocketAddr>> {
+    run_background("resolver", move || addresses::look_up(&url, due)).await?
 }
 
 async fn connect(

@@ -43,6 +43,7 @@ use crate::budget::{Held, Share, Urgency};
 use crate::observe::audit::PassedLine;
 use crate::observe::observer::Source;
 use crate::wire::grpc::{Head, RequestFields};
+use kontiki_client::addresses;
 use kontiki_client::identity::OtherCluster;
 
 /// Bytes of responses that wait for one client. Above them, the relay reads no further responses.
@@ -354,7 +355,7 @@ impl Relay {
 
     fn note_failure(&mut self, url: usize, error: &io::Error) {
         self.source.avoid(url, self.now);
-        self.source.set_address(url, None);
+        addresses::forget(self.source.url(url));
         let url = self.source.url(url).as_str();
         self.failure = format!("{url}: {error}");
         self.edge.notes.source_failure(url, error);
@@ -378,7 +379,7 @@ impl Relay {
             });
             // The name may have other members.
             if is_unavailable {
-                self.source.set_address(link.place, None);
+                addresses::forget(self.source.url(link.place));
             }
             // A member that has lost its leader keeps its connections, so the client would never try another one.
             if is_unavailable && may_retire {

@@ -1,12 +1,10 @@
 //! The source of a migration as all cores share it: its URLs, the certificates for it, and whether it is still needed.
 
-use std::net::SocketAddr;
 use std::sync::LazyLock;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::time::Duration;
 
-use crossbeam::atomic::AtomicCell;
 use kontiki_engine::base::Instant;
 use kontiki_engine::base::url::Url;
 use kontiki_engine::keyspace::auth::AuthError;
@@ -59,8 +57,6 @@ impl Drop for PassedStream {
 pub struct MigrationSource {
     /// Each with the time until which it is tried last.
     urls: Vec<(Url, AtomicU64)>,
-    /// Address of the last successful connection to each URL, until its member fails.
-    addresses: Vec<AtomicCell<Option<SocketAddr>>>,
     /// Whether the last connection to each URL has reached another cluster.
     is_foreign: Vec<AtomicBool>,
     /// One for each certificate, or one without a certificate. Empty if no URL uses https.
@@ -82,7 +78,6 @@ impl MigrationSource {
                 .iter()
                 .map(|url| (url.clone(), AtomicU64::new(0)))
                 .collect(),
-            addresses: urls.iter().map(|_| AtomicCell::new(None)).collect(),
             is_foreign: urls.iter().map(|_| AtomicBool::new(false)).collect(),
             connectors,
             dial_count: AtomicUsize::new(0),
@@ -115,14 +110,6 @@ impl MigrationSource {
 
     pub(super) fn url(&self, place: usize) -> &Url {
         &self.urls[place].0
-    }
-
-    pub(super) fn address(&self, place: usize) -> Option<SocketAddr> {
-        self.addresses[place].load()
-    }
-
-    pub(super) fn set_address(&self, place: usize, address: Option<SocketAddr>) {
-        self.addresses[place].store(address);
     }
 
     pub(super) fn url_count(&self) -> usize {

@@ -14,8 +14,9 @@ use crate::io::executor::timeout;
 use crate::tls::Tls;
 use crate::transport::join::{ClusterView, JoinError, probe};
 
-/// Time for one pod. Connections have shorter timeouts, so only a lookup takes this long.
-const PROBE_TIME_MAX: Duration = Duration::from_secs(5);
+/// Time for one pod. Connections have shorter timeouts, so only a lookup takes this long. With the default options, each
+/// silent search domain takes 10 s.
+const PROBE_TIME_MAX: Duration = Duration::from_secs(25);
 
 /// Responses of the first pods, by ordinal.
 #[derive(Default)]

@@ -100,10 +100,11 @@ func TestNameOfSource(t *testing.T) {
 		if isBroken.Load() {
 			return dnsmessage.RCodeServerFailure
 		}
-		// The server takes the two queries of a lookup in turn.
-		time.Sleep(1700 * time.Millisecond)
+		// The server takes the two queries of a lookup in turn. A silent search domain delays a lookup as much.
+		time.Sleep(5500 * time.Millisecond)
 		return dnsmessage.RCodeSuccess
 	})
+	replace(t, "/etc/resolv.conf", "nameserver 127.0.0.1\noptions timeout:30\n")
 	flags := []string{"--migrate-from", strings.Replace(source.URL(), "127.0.0.1", "source.test.", 1)}
 	m := member.ClusterOf(t, member.Subject(t), 1, member.Options{AdvertiseOwnURL: true, Flags: flags})[0]
 	words := []string{"--from", source.URL(), "--endpoints", m.URL()}

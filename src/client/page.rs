@@ -1,0 +1,90 @@
+//! HTTP requests at the endpoint in use, each on a connection of its own.
+//!
+//! Uses HTTP/1.0: etcd serves no pages over plain HTTP/2, and a response of this version has no chunks.
+
+use std::sync::Arc;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use http::StatusCode;
+
+use crate::line::Line;
+use crate::metrics::Metrics;
+use crate::{CallError, Client, ClientError, addresses, time_left};
+
+/// Largest page, such as `/metrics`.
+const PAGE_BYTES_MAX: u64 = 16 << 20;
+
+impl Client {
+    /// Fetches a page such as `/readyz`. Returns its status and its body.
+    pub fn page(&self, path: &str) -> Result<(StatusCode, String), CallError> {
+        Ok(self.exchange(&format!("GET {path}"), "\r\n", PAGE_BYTES_MAX)?)
+    }
+
+    /// Fetches the metrics. They are empty if the endpoint has none, or does not respond.
+    pub fn metrics(&self) -> Metrics {
+        Metrics(self.page("/metrics").unwrap_or_default().1)
+    }
+
+    /// Sends a form to the v2 API, with the login as Basic credentials.
+    pub fn form(&self, verb: &str, path: &str, form: &str) -> Result<(u16, String), ClientError> {
+        let credentials = self
+            .settings
+            .access
+            .login
+            .as_ref()
+            .map_or_else(String::new, |login| {
+                let encoded = BASE64_STANDARD.encode(format!("{}:{}", login.user, login.password));
+                format!("Authorization: Basic {encoded}\r\n")
+            });
+        let rest = format!(
+            "{credentials}Content-Type: application/x-www-form-urlencoded\r\nContent-Length: {}\r\n\r\n{form}",
+            form.len()
+        );
+        let (status, body) = self.exchange(
+            &format!("{verb} {path}"),
+            &rest,
+            self.settings.response_bytes_max,
+        )?;
+        Ok((status.as_u16(), body))
+    }
+
+    /// Makes one request. `rest` follows its field `Host`.
+    fn exchange(
+        &self,
+        verb_and_path: &str,
+        rest: &str,
+        size_bytes_max: u64,
+    ) -> Result<(StatusCode, String), ClientError> {
+        let (url, due) = (self.url(), self.deadline());
+        let mut tls = self.tls.clone().filter(|_| url.is_secure());
+        if let Some(tls) = &mut tls {
+            Arc::make_mut(tls).alpn_protocols = vec![b"http/1.1".to_vec()];
+        }
+        let mut line = addresses::connect(url, due, |addresses| {
+            let time_max = self.settings.access.connect_time;
+            let line = Line::connect(url, addresses, tls.as_ref(), time_max, due)?;
+            let address = line.address();
+            Ok((line, address))
+        })?;
+        let host = url.authority();
+        let mut request =
+            format!("{verb_and_path} HTTP/1.0\r\nHost: {host}\r\n{rest}").into_bytes();
+        let mut response = Vec::new();
+        let mut receive = || {
+            while line.exchange(&mut request, &mut response, time_left(due)?)? {
+                if response.len() as u64 > size_bytes_max {
+                    return Err(ClientError::Nonsense);
+                }
+            }
+            Ok(())
+        };
+        receive().inspect_err(|_| addresses::forget(url))?;
+        let response = String::from_utf8_lossy(&response);
+        let (head, body) = response.split_once("\r\n\r\n").ok_or(ClientError::Closed)?;
+        let status = head
+            .split(' ')
+            .nth(1)
+            .and_then(|status| status.parse().ok());
+        Ok((status.ok_or(ClientError::Nonsense)?, body.to_owned()))
+    }
+}
