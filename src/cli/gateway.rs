@@ -8,20 +8,20 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
+use kontiki_client::flags::listed;
 use kontiki_client::tls::ClientFiles;
 use kontiki_engine::base::url::Url;
-use kontiki_node::config::{EXIT_USAGE, LogFormat, LogLevel, LogOutput, LogSettings, tidy_list};
+use kontiki_node::config::{EXIT_USAGE, LogFormat, LogLevel, LogOutput, LogSettings};
 use kontiki_node::gateway::{self, ADDRESSES_MAX, Settings};
 use kontiki_node::io::dns::look_up_srv;
 use kontiki_node::io::{heap, hosts};
 use kontiki_node::logging;
 
-use crate::connect::flags::{duration, plain_endpoint};
+use crate::connect::flags::duration;
 use crate::terminal::output::{exit, fail, finish};
 
 pub(crate) const LISTEN_ADDRESS_DEFAULT: &str = "127.0.0.1:23790";
 
-const ENDPOINT_DEFAULT: &str = "127.0.0.1:2379";
 const PATIENCE_RANGE: RangeInclusive<Duration> = Duration::from_millis(50)..=Duration::from_mins(1);
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
 
@@ -150,17 +150,15 @@ impl Start {
     }
 
     fn listed(&self) -> Result<Vec<Url>, String> {
-        let list = if self.endpoints.is_empty() {
-            ENDPOINT_DEFAULT.to_owned()
-        } else {
-            tidy_list(&self.endpoints.join(","))
-        };
-        let parse = |text: &str| {
-            Url::parse_endpoint(plain_endpoint(text).trim_end_matches('/'), self.has_tls_files()).map_err(|_| {
+        let parse = |text: &String| {
+            Url::parse_endpoint(text.trim_end_matches('/'), self.has_tls_files()).map_err(|_| {
                 format!("--endpoints: {text:?} is not valid; use host:port, http://host:port or https://host:port")
             })
         };
-        let mut urls = list.split(',').map(parse).collect::<Result<Vec<_>, _>>()?;
+        let mut urls = listed(&self.endpoints)
+            .iter()
+            .map(parse)
+            .collect::<Result<Vec<_>, _>>()?;
         urls.sort();
         urls.dedup();
         if urls.len() > ADDRESSES_MAX {

@@ -105,18 +105,18 @@ impl ReadModeCommand {
         };
         let mut flags = self.flags.clone();
         flags.command_timeout.get_or_insert(CLIENT_CALL_TIME_MAX);
-        match (&flags.cert, &flags.key_file) {
+        match (&flags.cluster.cert, &flags.cluster.key_file) {
             (Some(cert), None) => return Err(needs("cert", cert, "key").into()),
             (None, Some(key)) => return Err(needs("key", key, "cert").into()),
             _ => {}
         }
         // In a script, a missing password is empty. A prompt would consume the script's input.
         let is_script = !io::stdin().is_terminal() && flags.auth_jwt_token.is_none();
-        let user = flags.login.take_if(|_| is_script);
+        let user = flags.cluster.login.take_if(|_| is_script);
         let mut settings = flags.settings()?;
         settings.retries = false;
         if let Some(user) = user {
-            settings.access.login = Login::of(&user, &flags.password.unwrap_or_default());
+            settings.access.login = Login::of(&user, &flags.cluster.password.unwrap_or_default());
         }
         Ok(settings)
     }

@@ -19,6 +19,24 @@ pub trait Response: Message + Default {
     const NAME: &str;
 }
 
+/// What the retries of a call need to know of its request.
+#[derive(Clone, Copy)]
+pub(crate) struct Unary<'a> {
+    pub(crate) path: &'a str,
+    pub(crate) is_repeatable: bool,
+    pub(crate) is_linearizable: bool,
+}
+
+impl Unary<'_> {
+    pub(crate) fn of<R: Request>(request: &R) -> Self {
+        Unary {
+            path: R::PATH,
+            is_repeatable: R::IS_REPEATABLE,
+            is_linearizable: request.is_linearizable(),
+        }
+    }
+}
+
 macro_rules! calls {
     ($package:ident; $($service:ident $method:ident $request:ident $response:ident $is_repeatable:literal $(linearizable $test:expr)?;)+) => {$(
         impl Request for $package::$request {

@@ -11,10 +11,13 @@ use kontiki_engine::base::limits::CLIENT_ANSWER_BYTES_MAX;
 use kontiki_engine::base::url::Url;
 use kontiki_engine::keyspace::auth::AuthError;
 use kontiki_etcd::api::pb::Message;
-use kontiki_etcd::api::pb::etcdserverpb::{AuthenticateRequest, MemberListRequest};
+use kontiki_etcd::api::pb::etcdserverpb::{
+    AuthenticateRequest, AuthenticateResponse, MemberListRequest,
+};
 use kontiki_etcd::api::status::{self, Code};
 use rustls::ClientConfig;
 
+use crate::calls::Unary;
 use crate::dialer::Dialer;
 use crate::tls::access::{ClientAccess, Login};
 use crate::{
@@ -101,6 +104,17 @@ impl Client {
         Client::new(settings, &[member.to_string()])
     }
 
+    /// Returns a client of one endpoint, with a configuration for TLS that is already loaded.
+    pub fn with_tls(settings: Settings, url: &Url, tls: Option<Arc<ClientConfig>>) -> Client {
+        Client {
+            settings,
+            tls,
+            endpoints: vec![(url.to_string(), url.clone())],
+            channel: None,
+            cluster: None,
+        }
+    }
+
     /// Returns a client with the same endpoints and a connection of its own.
     pub fn fork(&self) -> Client {
         Client {
@@ -169,6 +183,30 @@ impl Client {
 
     /// Makes a unary call.
     pub fn call<R: Request>(&mut self, request: &R) -> Outcome<R::Response> {
+        self.call_method(Unary::of(request), request)
+    }
+
+    /// Like [`Client::call`], for messages of other types. A request that a member may have received is not repeated.
+    pub fn call_path<R: Message + Default>(
+        &mut self,
+        path: &str,
+        request: &impl Message,
+    ) -> Outcome<R> {
+        self.call_method(
+            Unary {
+                path,
+                is_repeatable: false,
+                is_linearizable: false,
+            },
+            request,
+        )
+    }
+
+    fn call_method<R: Message + Default>(
+        &mut self,
+        method: Unary<'_>,
+        request: &impl Message,
+    ) -> Outcome<R> {
         let (size, size_max) = (
             request.encoded_len() as u64,
             self.settings.request_bytes_max,
@@ -182,10 +220,10 @@ impl Client {
         if self.settings.token.is_none() {
             self.log_in()?;
         }
-        match self.call_any(request) {
+        match self.call_any(method, request) {
             Err(ClientError::Refused { message, .. }) if self.needs_login(&message) => {
                 self.log_in()?;
-                Ok(self.call_any(request)?)
+                Ok(self.call_any(method, request)?)
             }
             response => Ok(response?),
         }
@@ -275,7 +313,8 @@ impl Client {
         self.endpoints.len() > 1 && error.is(status::NOT_FOR_LEARNERS)
     }
 
-    fn log_in(&mut self) -> Outcome {
+    /// Replaces the token. Does nothing without a user.
+    pub fn log_in(&mut self) -> Outcome {
         let Some(login) = self.settings.access.login.clone() else {
             return Ok(());
         };
@@ -300,13 +339,17 @@ impl Client {
             name: login.user,
             password: login.password,
         };
-        match self.call_any(&request) {
+        match self.call_any::<AuthenticateResponse>(Unary::of(&request), &request) {
             Err(error) if error.is(AuthError::NotEnabled) => Ok(String::new()),
             response => Ok(response?.token),
         }
     }
 
-    fn call_any<R: Request>(&mut self, request: &R) -> Result<R::Response, ClientError> {
+    fn call_any<R: Message + Default>(
+        &mut self,
+        method: Unary<'_>,
+        request: &impl Message,
+    ) -> Result<R, ClientError> {
         self.connect_patiently()?;
         let due = self.deadline();
         // The last pause ends before the deadline.
@@ -314,12 +357,12 @@ impl Client {
         let mut retry = Retry::every(TICK).until(now() + time);
         // A member without a leader holds a read until the deadline, unless the call requires a leader. The attempt at
         // the last endpoint waits for one.
-        let may_leave = self.settings.retries && request.is_linearizable();
+        let may_leave = self.settings.retries && method.is_linearizable;
         let mut others = self.endpoints.len() - 1;
         loop {
             let requires_leader = (may_leave && others > 0).then_some(("hasleader", "true"));
             others = others.saturating_sub(1);
-            self.begin(R::PATH, requires_leader.as_slice(), due)?;
+            self.begin(method.path, requires_leader.as_slice(), due)?;
             self.send(request, true)?;
             let error = match self.channel()?.finish(due) {
                 Ok(response) => return decode(response),
@@ -331,7 +374,7 @@ impl Client {
             }
             self.fail_over();
             // A learner has not applied the request. Any other member may have.
-            let is_safe = is_learner || R::IS_REPEATABLE;
+            let is_safe = is_learner || method.is_repeatable;
             if !(is_safe && self.settings.retries && retry.wait()) {
                 return Err(error);
             }

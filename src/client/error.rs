@@ -6,6 +6,7 @@ use kontiki_engine::base::url::UrlFault;
 use kontiki_etcd::api::status::{Code, Status};
 use kontiki_http2::Closed;
 
+use crate::response::code_of;
 use crate::tls::TlsError;
 use crate::tls_error_text;
 
@@ -97,11 +98,7 @@ fn call_text(error: &ClientError) -> String {
             message.clone()
         }
         ClientError::Refused { code, message } => {
-            let code = Code::ALL
-                .into_iter()
-                .find(|known| *known as u32 == *code)
-                .unwrap_or(Code::Unknown);
-            format!("rpc error: code = {code:?} desc = {message}")
+            format!("rpc error: code = {:?} desc = {message}", code_of(*code))
         }
         other => other.to_string(),
     }

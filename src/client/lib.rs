@@ -7,6 +7,7 @@
 pub mod addresses;
 pub mod clock;
 pub mod dial;
+pub mod flags;
 pub mod metrics;
 pub mod permission;
 pub mod tls;
@@ -20,17 +21,17 @@ pub mod identity;
 mod line;
 mod migration;
 mod page;
+mod response;
 mod retry;
 
 use std::io;
 
-use http::StatusCode;
 use kontiki_engine::base::limits::CLIENT_REASON_CHARS_MAX;
+pub use kontiki_engine::base::url::Url;
 use kontiki_engine::raft::ReadMode;
+use kontiki_etcd::api::admin;
 use kontiki_etcd::api::pb::kontiki as pb;
-use kontiki_etcd::api::status::{self, Code, Status};
-use kontiki_etcd::api::{admin, framing};
-use kontiki_http2::Fields;
+pub use kontiki_etcd::api::status::Code;
 
 pub use self::calls::{Request, Response};
 pub use self::channel::{Channel, ChannelSettings, KeepAlive};
@@ -38,6 +39,7 @@ pub use self::cluster::{Client, Fallback, Settings, in_parallel};
 pub use self::error::{CallError, ClientError};
 pub use self::line::time_left;
 pub use self::migration::Unstarted;
+pub use self::response::ResponseFields;
 pub use self::retry::{NEVER, Retry, TICK, now, wait};
 pub use crate::clock::pause;
 use crate::tls::TlsError;
@@ -70,74 +72,6 @@ pub fn tls_error_text(error: &TlsError) -> String {
     error.to_string()
 }
 
-/// Fields of a response.
-#[derive(Clone, Debug, Default)]
-pub struct ResponseFields {
-    /// HTTP status, with its name.
-    http_status: String,
-    is_ok: bool,
-    is_grpc: bool,
-    code: Option<Vec<u8>>,
-    message: Vec<u8>,
-}
-
-impl Fields for ResponseFields {
-    fn add(&mut self, name: &[u8], value: &[u8]) {
-        match name {
-            b":status" => {
-                self.is_ok = value == b"200";
-                self.http_status = match StatusCode::from_bytes(value) {
-                    Ok(status) => status.to_string(),
-                    Err(_) => shown(&String::from_utf8_lossy(value)),
-                };
-            }
-            b"content-type" => self.is_grpc = framing::is_grpc(value),
-            b"grpc-status" => self.code = Some(value.to_vec()),
-            b"grpc-message" => self.message = value.to_vec(),
-            _ => {}
-        }
-    }
-}
-
-impl ResponseFields {
-    /// Returns the status that ends a call.
-    pub fn status(&self) -> Status {
-        let code = Code::ALL
-            .into_iter()
-            .find(|code| self.code.as_deref() == Some(code.header().as_bytes()));
-        Status::new(
-            code.unwrap_or(Code::Unknown),
-            status::message_text(&self.message),
-        )
-    }
-
-    /// Checks the begin of a response. It may be the end too, or no response of gRPC.
-    pub fn check_begin(&self, end: bool) -> Result<(), ClientError> {
-        if !self.is_grpc || !end && !self.is_ok {
-            return Err(ClientError::NotGrpc {
-                status: self.http_status.clone(),
-            });
-        }
-        if end { self.check_end() } else { Ok(()) }
-    }
-
-    /// Checks the status that ends a call. A missing or invalid one is an error.
-    fn check_end(&self) -> Result<(), ClientError> {
-        let code = self.code.as_deref().unwrap_or_default();
-        let code: u32 = std::str::from_utf8(code)
-            .ok()
-            .and_then(|code| code.parse().ok())
-            .ok_or(ClientError::Nonsense)?;
-        if code == Code::Ok as u32 {
-            return Ok(());
-        }
-        Err(ClientError::Refused {
-            code,
-            message: shown(&status::message_text(&self.message)),
-        })
-    }
-}
-
 /// Makes a text of the peer fit for a terminal: of limited length, and without control characters.
 pub fn shown(text: &str) -> String {
     let visible = |letter: char| match letter {
@@ -159,8 +93,6 @@ mod tests {
     use std::io::{Read as _, Write as _};
     use std::net::TcpListener;
     use std::time::Duration;
-
-    use kontiki_engine::base::url::Url;
 
     use super::*;
     use crate::tls::access::ClientAccess;

@@ -5,13 +5,14 @@ pub struct Metrics(pub String);
 
 /// Returns the value of a label among the labels of a series.
 pub fn label<'a>(labels: &'a str, name: &str) -> Option<&'a str> {
-    let mut pairs = labels.split(['{', ',']);
-    pairs.find_map(|pair| {
-        pair.strip_prefix(name)?
-            .strip_prefix("=\"")?
-            .split('"')
-            .next()
-    })
+    // A value may contain commas.
+    let mut parts = labels.split('"');
+    loop {
+        let (key, value) = (parts.next()?, parts.next()?);
+        if key.trim_start_matches(['{', ',']).strip_suffix('=') == Some(name) {
+            return Some(value);
+        }
+    }
 }
 
 impl Metrics {
@@ -58,11 +59,12 @@ impl Metrics {
         pairs.max_by(|a, b| (a.0 / a.1).total_cmp(&(b.0 / b.1)))
     }
 
-    /// Returns the sum of all series of a metric, or `None` if there is none.
+    /// Returns the sum of all series of a metric, or `None` if there is none or it is not finite.
     #[must_use]
     pub fn sum(&self, name: &str) -> Option<f64> {
         self.series(name)
             .map(|(_, value)| value)
             .reduce(|sum, value| sum + value)
+            .filter(|sum| sum.is_finite())
     }
 }

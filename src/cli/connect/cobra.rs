@@ -121,6 +121,7 @@ fn find_flag<'a>(flags: &[&'a Arg], name: &str) -> Option<&'a Arg> {
 
 pub(crate) fn is_switch(flag: &Arg) -> bool {
     matches!(flag.get_action(), ArgAction::SetTrue)
+        || flag.is_global_set() && flag.is_require_equals_set()
 }
 
 fn turns_off(flag: &Arg, value: &str) -> bool {

@@ -1,15 +1,14 @@
 //! Global flags, and the rules that make a command line read as etcdctl's does.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::BoolishValueParser;
 use clap::{Arg, Args, Command, FromArgMatches, Parser, ValueEnum};
-use kontiki_client::tls::ClientFiles;
+use kontiki_client::flags::ClusterFlags;
+pub(crate) use kontiki_client::flags::variable;
 use kontiki_client::{Client, KeepAlive, Settings};
-use kontiki_node::config::{ClientAccess, Kind, Login, Value, ValueError, tidy_list};
-use kontiki_node::io::dns::look_up_srv;
+use kontiki_node::config::{ClientAccess, Kind, Login, Value, ValueError};
 
 use super::cobra;
 use crate::terminal;
@@ -25,14 +24,8 @@ const PING_INTERVAL_MIN: Duration = Duration::from_secs(10);
 #[derive(Args, Clone)]
 #[command(next_help_heading = "Global flags, also as variables such as ETCDCTL_ENDPOINTS")]
 pub(crate) struct Flags {
-    /// Members to call: host:port, or URLs with http, https, unix or unixs
-    #[arg(
-        long,
-        global = true,
-        value_delimiter = ',',
-        default_value = "127.0.0.1:2379"
-    )]
-    pub(crate) endpoints: Vec<String>,
+    #[command(flatten)]
+    pub(crate) cluster: ClusterFlags,
     /// Output format
     #[arg(long, short, global = true, default_value = "simple")]
     pub(crate) write_out: Format,
@@ -57,36 +50,9 @@ pub(crate) struct Flags {
     /// Largest response in bytes; 0 for 2 GiB
     #[arg(long, global = true, default_value_t)]
     max_recv_bytes: u64,
-    /// File with the CAs of the members, instead of those of the system
-    #[arg(long, global = true)]
-    pub(crate) cacert: Option<PathBuf>,
-    /// File with the certificate of this client
-    #[arg(long, global = true)]
-    pub(crate) cert: Option<PathBuf>,
-    /// File with the key of that certificate
-    #[arg(long = "key", global = true)]
-    pub(crate) key_file: Option<PathBuf>,
-    /// If false, endpoints without a scheme use TLS even without these files
-    #[arg(long, global = true, default_value = "true")]
-    pub(crate) insecure_transport: bool,
-    /// Do not verify the members' certificates
-    #[arg(long, global = true)]
-    pub(crate) insecure_skip_tls_verify: bool,
-    /// User, or user:password; prompts for a missing password
-    #[arg(long = "user", global = true)]
-    pub(crate) login: Option<String>,
-    /// Password of the user
-    #[arg(long, global = true)]
-    pub(crate) password: Option<String>,
     /// Token to send instead of logging in
     #[arg(long, global = true)]
     pub(crate) auth_jwt_token: Option<String>,
-    /// Domain whose SRV records name the endpoints
-    #[arg(long, short, global = true)]
-    pub(crate) discovery_srv: Option<String>,
-    /// Suffix of the service in those records
-    #[arg(long, global = true)]
-    discovery_srv_name: Option<String>,
     #[arg(long, global = true, default_value = "true", hide = true)]
     insecure_discovery: bool,
     /// Shard for compactions, hashes and snapshots; the root shard by default
@@ -125,21 +91,11 @@ impl Flags {
     }
 
     pub(crate) fn settings(&self) -> Outcome<Settings> {
-        if self.cert.is_some() != self.key_file.is_some() {
-            return Err(Failure::arguments(
-                "a certificate and its key must be given together",
-            ));
-        }
-        let files = ClientFiles {
-            ca_file: self.cacert.clone(),
-            crl_file: None,
-            own: self.cert.clone().zip(self.key_file.clone()),
-            trusts_all: self.insecure_skip_tls_verify,
-        };
+        let files = self.cluster.files()?;
         let call_time = self.command_timeout.unwrap_or(COMMAND_TIME_DEFAULT);
         let size_or = |given, default| if given == 0 { default } else { given };
         Ok(Settings {
-            prefers_tls: !self.insecure_transport || files != ClientFiles::default(),
+            prefers_tls: self.cluster.prefers_tls(),
             access: ClientAccess {
                 files,
                 login: self.login()?,
@@ -169,116 +125,36 @@ impl Flags {
 
     /// Returns a client that asks for no password, for the pages that need none.
     pub(crate) fn anonymous_client(&self) -> Outcome<Client> {
-        Flags {
-            login: None,
-            ..self.clone()
-        }
-        .client()
+        let mut flags = self.clone();
+        flags.cluster.login = None;
+        flags.client()
     }
 
-    /// Passes endpoints and credentials to a child process as variables, which other users cannot read.
-    pub(crate) fn export(&self, command: &mut std::process::Command) -> Outcome {
-        let endpoints = self.members()?.join(",");
-        let (user, password) = self
-            .login()?
-            .map(|login| (login.user, login.password))
-            .unwrap_or_default();
-        let texts = [
-            ("ENDPOINTS", endpoints),
-            ("USER", user),
-            ("PASSWORD", password),
-            ("INSECURE_TRANSPORT", self.insecure_transport.to_string()),
-            (
-                "INSECURE_SKIP_TLS_VERIFY",
-                self.insecure_skip_tls_verify.to_string(),
-            ),
-        ];
-        let files = [
-            ("CACERT", &self.cacert),
-            ("CERT", &self.cert),
-            ("KEY", &self.key_file),
-        ];
-        command.envs(texts.map(|(name, text)| (format!("ETCDCTL_{name}"), text)));
-        command.envs(
-            files.map(|(name, file)| (format!("ETCDCTL_{name}"), file.clone().unwrap_or_default())),
-        );
-        Ok(())
-    }
-
-    /// Returns the endpoints of `--discovery-srv`, or else of `--endpoints`.
     pub(crate) fn members(&self) -> Outcome<Vec<String>> {
-        let listed = tidy_list(&self.endpoints.join(","));
-        match self.discovery_srv.as_deref() {
-            None | Some("") => Ok(listed.split(',').map(plain_endpoint).collect()),
-            Some(domain) => self.discover(domain),
-        }
-    }
-
-    fn login(&self) -> Outcome<Option<Login>> {
-        let user = self.login.as_deref().unwrap_or_default();
-        if user.is_empty() || self.auth_jwt_token.is_some() {
-            return Ok(None);
-        }
-        let mut password = self.password.clone().unwrap_or_default();
-        if password.is_empty() && !user.contains(':') {
-            password = terminal::ask_password("Password: ")?;
-        }
-        Ok(Login::of(user, &password).filter(|login| !login.password.is_empty()))
-    }
-
-    fn discover(&self, domain: &str) -> Outcome<Vec<String>> {
-        if !self.insecure_discovery {
+        if !self.insecure_discovery
+            && self
+                .cluster
+                .discovery_srv
+                .iter()
+                .any(|domain| !domain.is_empty())
+        {
             return Err(Failure::unsupported(
                 "--insecure-discovery=false: certificates are checked for their host, not for the domain; use --endpoints",
             ));
         }
-        let suffix = self
-            .discovery_srv_name
-            .as_ref()
-            .map(|name| format!("-{name}"))
-            .unwrap_or_default();
-        let names = ["etcd-client-ssl", "etcd-client"]
-            .map(|service| format!("_{service}{suffix}._tcp.{domain}"));
-        let (mut endpoints, mut failure) = (Vec::new(), None);
-        for (scheme, result) in ["https", "http"].into_iter().zip(look_up_srv(&names, None)) {
-            let url = |(host, port)| format!("{scheme}://{host}:{port}");
-            match result {
-                Ok(targets) => endpoints.extend(targets.into_iter().map(url)),
-                Err(error) => failure = Some(error.to_string()),
-            }
-        }
-        // Unlike a member, a command needs no complete list.
-        if endpoints.is_empty() {
-            return Err(Failure::error(failure.unwrap_or_else(|| {
-                format!("{domain} has no SRV records of etcd-client{suffix}")
-            })));
-        }
-        Ok(endpoints)
+        Ok(self.cluster.members()?)
     }
-}
 
-/// Removes what etcdctl ignores in an endpoint: quotes, a URL's user and path, and brackets around a host that needs none.
-pub(crate) fn plain_endpoint(text: &str) -> String {
-    let text = text.trim_matches('"');
-    let (scheme, rest) = text.split_at(text.find("://").map_or(0, |index| index + 3));
-    let address = match scheme.to_ascii_lowercase().as_str() {
-        "" => rest,
-        "http://" | "https://" => {
-            let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
-            authority.rsplit('@').next().unwrap_or_default()
+    /// Passes endpoints and credentials to a child process.
+    pub(crate) fn export(&self, command: &mut std::process::Command) -> Outcome {
+        Ok(self.cluster.export(self.login()?, command)?)
+    }
+
+    fn login(&self) -> Outcome<Option<Login>> {
+        match self.auth_jwt_token {
+            Some(_) => Ok(None),
+            None => self.cluster.login(|| terminal::ask_password("Password: ")),
         }
-        _ => return text.to_owned(),
-    };
-    match address.rsplit_once(':') {
-        Some(("", port)) if !scheme.is_empty() => format!("{scheme}localhost:{port}"),
-        Some((host, port))
-            if host.starts_with('[') && host.ends_with(']') && !host.contains(':') =>
-        {
-            format!("{scheme}{}:{port}", host.trim_matches(['[', ']']))
-        }
-        // The output names an endpoint as it was typed, if the client accepts that.
-        _ if rest.trim_end_matches('/') == address => text.to_owned(),
-        _ => format!("{scheme}{address}"),
     }
 }
 
@@ -307,11 +183,6 @@ pub(crate) fn duration(text: &str) -> Result<Duration, ValueError> {
         Value::Duration(nanos @ 0..) => Ok(Duration::from_nanos(nanos.unsigned_abs())),
         _ => Err(ValueError::OutOfRange),
     }
-}
-
-/// Returns a variable of the environment. An empty variable counts as missing.
-pub(crate) fn variable(name: &str) -> Option<OsString> {
-    std::env::var_os(name).filter(|value| !value.is_empty())
 }
 
 /// Adds the rules of [`with_cobra_rules`] and the `ETCDCTL_` variables.

@@ -23,6 +23,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use kontiki_client::flags::listed;
 use kontiki_client::{Client, Fallback, Settings};
 use kontiki_engine::shard::event::MigrationRefusal;
 use kontiki_etcd::api::pb::kontiki::MigrationPhase;
@@ -109,21 +110,25 @@ struct SourceFlags {
 impl SourceFlags {
     /// Returns a client of the source, unless `--from` is missing. Gives `target` the source's login in any case.
     fn client(&self, flags: &Flags, target: &mut Client) -> Outcome<Option<Client>> {
-        if let Some(both) = self.from.iter().find(|from| flags.endpoints.contains(from)) {
+        if let Some(both) = self
+            .from
+            .iter()
+            .find(|from| listed(&flags.cluster.endpoints).contains(from))
+        {
             return Err(Failure::arguments(format!(
                 "{both} is in both --from and --endpoints: --endpoints names the new cluster"
             )));
         }
         let mut flags = flags.clone();
-        (flags.login, flags.password) = (self.from_user.clone(), None);
+        (flags.cluster.login, flags.cluster.password) = (self.from_user.clone(), None);
         if self.from.is_empty() {
             share_logins(&mut flags.settings()?, &mut target.settings);
             return Ok(None);
         }
-        (flags.endpoints, flags.discovery_srv) = (self.from.clone(), None);
-        flags.cacert = self.from_cacert.clone().or(flags.cacert);
-        flags.cert = self.from_cert.clone().or(flags.cert);
-        flags.key_file = self.from_key.clone().or(flags.key_file);
+        (flags.cluster.endpoints, flags.cluster.discovery_srv) = (self.from.clone(), None);
+        flags.cluster.cacert = self.from_cacert.clone().or(flags.cluster.cacert);
+        flags.cluster.cert = self.from_cert.clone().or(flags.cluster.cert);
+        flags.cluster.key_file = self.from_key.clone().or(flags.cluster.key_file);
         let mut source = flags.client()?;
         (source.settings.shard, source.settings.is_local) = (None, false);
         share_logins(&mut source.settings, &mut target.settings);

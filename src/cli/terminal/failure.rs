@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::process::ExitCode;
 
 use clap::error::{ContextKind, ErrorKind};
+use kontiki_client::flags::FlagError;
 use kontiki_client::{CallError, ClientError};
 use kontiki_etcd::api::status::{Code, Status};
 
@@ -67,6 +68,15 @@ impl Failure {
 
     pub(crate) fn has_code(&self, code: Code) -> bool {
         matches!(self, Failure::Client(error) if error.cause().has_code(code))
+    }
+}
+
+impl From<FlagError> for Failure {
+    fn from(error: FlagError) -> Failure {
+        match error {
+            FlagError::HalfPair => Failure::arguments(error),
+            FlagError::Discovery(_) => Failure::error(error),
+        }
     }
 }
 

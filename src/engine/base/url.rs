@@ -162,6 +162,19 @@ pub fn socket_file(url: &str) -> Option<(&str, bool)> {
     (is_secure || scheme.eq_ignore_ascii_case("unix")).then_some((file, is_secure))
 }
 
+/// A server without TLS.
+impl From<SocketAddr> for Url {
+    fn from(address: SocketAddr) -> Url {
+        let (text, host) = (format!("http://{address}"), address.ip().to_string());
+        Url {
+            text,
+            host,
+            port: address.port(),
+            is_secure: false,
+        }
+    }
+}
+
 impl fmt::Display for Url {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text)

@@ -1,31 +1,20 @@
 //! Connection flags of etcdctl, and their `ETCDCTL_` variables. A flag overrides its variable.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
 use std::process::Command;
 
-use crate::flags::Failure;
-use crate::wire::{Access, Endpoint, Login, TlsOptions, client_config};
+use kontiki_client::flags::{ClusterFlags, FlagError, variable};
+use kontiki_client::tls::access::Login;
 
-const ENDPOINT_DEFAULT: &str = "127.0.0.1:2379";
+use crate::flags::Failure;
+use crate::wire::{Access, Endpoint, HTTP2};
 
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Connection, also as variables such as ETCDCTL_ENDPOINTS")]
 pub(crate) struct ConnectFlags {
-    /// Endpoints: http://host:port, https://host:port or host:port [default: 127.0.0.1:2379].
-    #[arg(long, value_delimiter = ',', value_parser = endpoint)]
-    pub(crate) endpoints: Vec<String>,
+    // Without the variables: those of a shell must not turn local trials into trials of a running cluster.
     #[command(flatten)]
-    tls: TlsOptions,
-    /// If false, endpoints without a scheme use TLS even without the flags above.
-    #[arg(long, value_name = "BOOL", value_parser = boolean, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    insecure_transport: Option<bool>,
-    /// User, or user:password.
-    #[arg(long)]
-    user: Option<String>,
-    /// Password of the user.
-    #[arg(long)]
-    password: Option<String>,
+    given: ClusterFlags,
     /// Prefix of the variables.
     #[arg(skip = "ETCDCTL")]
     variables: &'static str,
@@ -34,114 +23,82 @@ pub(crate) struct ConnectFlags {
 impl ConnectFlags {
     /// Returns the connection to a second cluster. It has its own variables, so that it never gets the first one's password.
     pub(crate) fn against(endpoints: &[String]) -> ConnectFlags {
+        let mut given = ClusterFlags::default();
+        endpoints.clone_into(&mut given.endpoints);
         ConnectFlags {
-            endpoints: endpoints.to_vec(),
+            given,
             variables: "AGAINST",
-            ..ConnectFlags::default()
         }
+    }
+
+    /// Returns whether the command line names the cluster.
+    pub(crate) fn names_cluster(&self) -> bool {
+        !self.given.endpoints.is_empty() || self.given.discovery_srv.is_some()
     }
 
     /// Returns the endpoints and the credentials. Reads files, but does not connect.
     pub(crate) fn resolve(&self) -> Result<(Vec<Endpoint>, Access), Failure> {
-        let file = |flag: &Option<PathBuf>, name| {
-            flag.clone()
-                .or_else(|| self.variable(name).map(PathBuf::from))
+        let (flags, login) = self.with_variables()?;
+        let files = flags
+            .files()
+            .map_err(|_: FlagError| "--cert and --key must be given together")?;
+        let parse = |text: &String| {
+            Endpoint::parse_endpoint(text.trim_end_matches('/'), flags.prefers_tls())
+                .map_err(|_| format!("{text:?} is not an endpoint such as http://127.0.0.1:2379"))
         };
-        let tls = TlsOptions {
-            cacert: file(&self.tls.cacert, "CACERT"),
-            cert: file(&self.tls.cert, "CERT"),
-            key: file(&self.tls.key, "KEY"),
-            insecure_skip_tls_verify: self.tls.insecure_skip_tls_verify
-                || self.switch("INSECURE_SKIP_TLS_VERIFY")? == Some(true),
-        };
-        let insecure = self
-            .insecure_transport
-            .or(self.switch("INSECURE_TRANSPORT")?);
-        let prefers_tls = tls != TlsOptions::default() || insecure == Some(false);
-        let mut endpoints = Vec::new();
-        for text in self.listed()?.trim().trim_end_matches(',').split(',') {
-            let parsed = text.trim().parse::<Endpoint>();
-            let endpoint =
-                endpoints.push_mut(parsed.map_err(|error| format!("ETCDCTL_ENDPOINTS: {error}"))?);
-            endpoint.tls |= prefers_tls && !text.contains("://");
-        }
-        let config = endpoints
+        let endpoints: Vec<_> = flags
+            .members()?
             .iter()
-            .any(|endpoint| endpoint.tls)
-            .then(|| client_config(&tls));
-        Ok((endpoints, Access::new(config.transpose()?, self.login()?)))
+            .map(parse)
+            .collect::<Result<_, _>>()?;
+        let tls = endpoints
+            .iter()
+            .any(Endpoint::is_secure)
+            .then(|| files.load(HTTP2));
+        Ok((endpoints, Access::new(tls.transpose()?, login)))
     }
 
-    /// Passes the flags to a child process as variables, which other users cannot read.
+    /// Passes the flags to a child process.
     pub(crate) fn export(&self, command: &mut Command) -> Result<(), Failure> {
-        let endpoints = Vec::from_iter(self.resolve()?.0.iter().map(Endpoint::to_string));
-        command.env("ETCDCTL_ENDPOINTS", endpoints.join(","));
-        let tls = &self.tls;
-        for (name, file) in [
-            ("ETCDCTL_CACERT", &tls.cacert),
-            ("ETCDCTL_CERT", &tls.cert),
-            ("ETCDCTL_KEY", &tls.key),
-        ] {
-            command.envs(file.iter().map(|file| (name, file)));
-        }
-        if tls.insecure_skip_tls_verify {
-            command.env("ETCDCTL_INSECURE_SKIP_TLS_VERIFY", "true");
-        }
-        let Login { user, password } = self.login()?.unwrap_or_default();
-        command
-            .env("ETCDCTL_USER", user)
-            .env("ETCDCTL_PASSWORD", password);
-        Ok(())
+        let (flags, login) = self.with_variables()?;
+        Ok(flags.export(login, command)?)
     }
 
-    /// Returns a variable. An empty variable counts as missing.
-    fn variable(&self, name: &str) -> Option<OsString> {
-        std::env::var_os(format!("{}_{name}", self.variables)).filter(|value| !value.is_empty())
-    }
-
-    fn text(&self, name: &str) -> Result<Option<String>, String> {
-        let text = self.variable(name).map(OsString::into_string).transpose();
-        text.map_err(|_| format!("{}_{name} is not UTF-8; convert its value", self.variables))
-    }
-
-    fn switch(&self, name: &str) -> Result<Option<bool>, String> {
-        let value = self.text(name)?.map(|text| boolean(&text));
-        value
-            .transpose()
-            .map_err(|error| format!("{}_{name}: {error}", self.variables))
-    }
-
-    fn listed(&self) -> Result<String, Failure> {
-        match self.text("ENDPOINTS")? {
-            _ if !self.endpoints.is_empty() => Ok(self.endpoints.join(",")),
-            Some(listed) => Ok(listed),
-            None if self.variable("DISCOVERY_SRV").is_some() => {
-                Err("ETCDCTL_DISCOVERY_SRV is not supported; give --endpoints".into())
-            }
-            None => Ok(ENDPOINT_DEFAULT.to_owned()),
-        }
-    }
-
-    fn login(&self) -> Result<Option<Login>, Failure> {
-        let user = self.user.clone().or(self.text("USER")?);
-        let Some(user) = user.filter(|user| !user.is_empty()) else {
-            return Ok(None);
+    /// Returns the flags, with a variable in place of each missing one.
+    fn with_variables(&self) -> Result<(ClusterFlags, Option<Login>), String> {
+        let (prefix, mut flags) = (self.variables, self.given.clone());
+        let raw = |name| variable(&format!("{prefix}_{name}"));
+        let text = |name| {
+            let text = raw(name).map(OsString::into_string).transpose();
+            text.map_err(|_| format!("{prefix}_{name} is not UTF-8; convert its value"))
         };
-        let has_both = self.user.is_some() && user.contains(':');
-        let password = self
-            .password
-            .clone()
-            .or(self.text("PASSWORD")?.filter(|_| !has_both));
-        let (user, password) = match &password {
-            Some(password) => (user.as_str(), password.as_str()),
-            None => user.split_once(':').ok_or_else(|| {
-                format!("the user has no password; set {}_PASSWORD", self.variables)
-            })?,
+        let switch = |name| match text(name)?.map(|text| text.to_ascii_lowercase()).as_deref() {
+            None => Ok(None),
+            Some("1" | "t" | "true") => Ok(Some(true)),
+            Some("0" | "f" | "false") => Ok(Some(false)),
+            Some(text) => Err(format!(
+                "{prefix}_{name}: {text:?} is neither true nor false"
+            )),
         };
-        Ok(Some(Login {
-            user: user.to_owned(),
-            password: password.to_owned(),
-        }))
+        if flags.endpoints.is_empty() {
+            flags.endpoints.extend(text("ENDPOINTS")?);
+        }
+        if flags.endpoints.is_empty() {
+            flags.discovery_srv = flags.discovery_srv.or(text("DISCOVERY_SRV")?);
+        }
+        flags.discovery_srv_name = flags.discovery_srv_name.or(text("DISCOVERY_SRV_NAME")?);
+        flags.cacert = flags.cacert.or(raw("CACERT").map(Into::into));
+        flags.cert = flags.cert.or(raw("CERT").map(Into::into));
+        flags.key_file = flags.key_file.or(raw("KEY").map(Into::into));
+        flags.insecure_transport = flags.insecure_transport.or(switch("INSECURE_TRANSPORT")?);
+        flags.insecure_skip_tls_verify |= switch("INSECURE_SKIP_TLS_VERIFY")? == Some(true);
+        if !flags.login.as_ref().is_some_and(|user| user.contains(':')) {
+            flags.password = flags.password.or(text("PASSWORD")?);
+        }
+        flags.login = flags.login.or(text("USER")?);
+        let login =
+            flags.login(|| Err(format!("the user has no password; set {prefix}_PASSWORD")))?;
+        Ok((flags, login))
     }
 }
 
@@ -176,19 +133,6 @@ fn without_passwords(arguments: impl Iterator<Item = String>) -> Vec<String> {
         shown.push(word);
     }
     shown
-}
-
-fn boolean(text: &str) -> Result<bool, String> {
-    match text.to_ascii_lowercase().as_str() {
-        "1" | "t" | "true" => Ok(true),
-        "0" | "f" | "false" => Ok(false),
-        _ => Err(format!("{text:?} is neither true nor false")),
-    }
-}
-
-/// Checks an endpoint, but keeps its text, because a missing scheme depends on other flags.
-pub(crate) fn endpoint(text: &str) -> Result<String, crate::wire::EndpointError> {
-    text.trim().parse::<Endpoint>().map(|_| text.to_owned())
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
+use kontiki_client::flags::ClusterFlags;
 use kontiki_client::{Client, now};
 use kontiki_engine::base::Instant;
 use kontiki_etcd::api::pb::etcdserverpb::{self as pb, request_op::Request};
@@ -73,15 +74,16 @@ pub(super) struct DestinationFlags {
 impl DestinationFlags {
     /// Returns a client of the destination. It has the limits of the source, and none of its credentials.
     pub(super) fn client(&self, endpoint: &str, mut flags: Flags) -> Outcome<Client> {
-        flags.endpoints = vec![endpoint.to_owned()];
-        flags.discovery_srv = None;
-        flags.cacert = self.dest_cacert.clone();
-        flags.cert = self.dest_cert.clone();
-        flags.key_file = self.dest_key.clone();
-        flags.insecure_transport = self.dest_insecure_transport;
-        flags.insecure_skip_tls_verify = false;
-        flags.login = self.dest_user.clone();
-        flags.password = self.dest_password.clone();
+        flags.cluster = ClusterFlags {
+            endpoints: vec![endpoint.to_owned()],
+            cacert: self.dest_cacert.clone(),
+            cert: self.dest_cert.clone(),
+            key_file: self.dest_key.clone(),
+            insecure_transport: Some(self.dest_insecure_transport),
+            login: self.dest_user.clone(),
+            password: self.dest_password.clone(),
+            ..ClusterFlags::default()
+        };
         flags.auth_jwt_token = None;
         flags.patient_client()
     }

@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/netip"
+	"os"
 	"os/exec"
 	"slices"
 	"strings"
@@ -318,6 +319,7 @@ func TestNumericLastLabel(t *testing.T) {
 				"--endpoints", "https://"+strings.Replace(m.SecureAddress, "127.0.0.1", host, 1))[1]
 		}
 		succeed(t, run(t, get("db.1")))
+		succeed(t, run(t, append([]string{os.Getenv("KONTIKI_LOAD_BIN"), "put", "--total=10"}, get("db.1")[6:]...)))
 		checkFails(t, `not for \"db.2\"`, append(get("db.2"), "--command-timeout=2s"))
 	})
 

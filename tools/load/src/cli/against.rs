@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::connect::{ConnectFlags, endpoint};
+use crate::connect::ConnectFlags;
 use crate::flags::Failure;
 use crate::progress::Progress;
 use crate::report::Unit;
@@ -20,7 +20,7 @@ use crate::run::{self, RunError, RunSpec, Survey};
 pub(super) struct Against {
     /// Compares the cluster with a second one, in alternating runs. Its credentials are the variables AGAINST_CACERT,
     /// AGAINST_CERT, AGAINST_KEY, AGAINST_USER and AGAINST_PASSWORD.
-    #[arg(long, value_name = "ENDPOINTS", value_delimiter = ',', value_parser = endpoint,
+    #[arg(long, value_name = "ENDPOINTS", value_delimiter = ',',
         conflicts_with_all = ["ramp", "record", "baseline", "server_pids"])]
     against: Vec<String>,
     /// Pairs of runs at each rate.

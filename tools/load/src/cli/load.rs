@@ -400,7 +400,7 @@ impl LoadArguments {
             endpoints,
             access,
             // Without the flag, the command line does not show where the load goes.
-            announces: !self.quiet || self.connect.endpoints.is_empty(),
+            announces: !self.quiet || !self.connect.names_cluster(),
             reports_members: true,
             reads_metrics: !self.no_metrics,
             leader_only: shape.target == TargetArgument::Leader,

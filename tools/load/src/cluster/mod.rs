@@ -92,10 +92,11 @@ impl Cluster {
 
     /// Returns the client address of each member, for a load.
     pub(crate) fn endpoints(&self) -> Vec<Endpoint> {
-        let endpoints = self.members.options.iter().map(|member| Endpoint {
-            tls: member.tls_port.is_some(),
-            port: member.tls_port.unwrap_or(member.client_port),
-            ..member.client_address().into()
+        let endpoints = self.members.options.iter().map(|member| {
+            let mut address = member.client_address();
+            address.set_port(member.tls_port.unwrap_or(member.client_port));
+            Endpoint::parse_endpoint(&address.to_string(), member.tls_port.is_some())
+                .expect("an address")
         });
         endpoints.collect()
     }

@@ -4,10 +4,11 @@
 
 use std::io;
 
+use kontiki_client::tls::ClientFiles;
 use kontiki_harness::cluster::Members;
 use kontiki_harness::server::free_port;
 
-use crate::wire::{Access, TlsOptions, client_config};
+use crate::wire::{Access, HTTP2};
 
 /// Writes the certificate, adds ports and flags to the members, and returns the credentials of a client.
 pub(super) fn prepare(members: &mut Members) -> io::Result<Access> {
@@ -28,11 +29,11 @@ pub(super) fn prepare(members: &mut Members) -> io::Result<Access> {
             ]);
         }
     }
-    let config = client_config(&TlsOptions {
-        cacert: Some(cert.clone()),
-        cert: Some(cert),
-        key: Some(key),
-        insecure_skip_tls_verify: false,
-    });
+    let files = ClientFiles {
+        ca_file: Some(cert.clone()),
+        own: Some((cert, key)),
+        ..ClientFiles::default()
+    };
+    let config = files.load(HTTP2);
     Ok(Access::new(Some(config.map_err(io::Error::other)?), None))
 }

@@ -17,7 +17,7 @@ use crate::output::note;
 use crate::report::pairs::distinct;
 use crate::result::{CHECKPOINTS_MIN, CpuCost, RunResult, Steady};
 use crate::run::{self, Background, RunError, RunSpec};
-use crate::wire::{Access, Metrics};
+use crate::wire::Access;
 use crate::workload;
 
 /// Quota of both sides. A store holds the puts of two compaction intervals, which may exceed the default on a fast machine.
@@ -184,7 +184,7 @@ fn counters(cluster: &Cluster, leader: Option<usize>) -> Steady {
         Some(CpuCost { user, system })
     });
     let checkpoints = cluster.members.addresses().into_iter().map(|address| {
-        let read = |_| Metrics::read(&address.into(), &Access::default()).ok();
+        let read = |_| Access::default().metrics(&address.into());
         let page = (0..METRICS_ATTEMPTS_MAX).find_map(read)?;
         Some(page.sum(CHECKPOINTS_METRIC)? as u64)
     });

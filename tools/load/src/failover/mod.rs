@@ -282,7 +282,7 @@ impl Experiment for Spec {
     }
 
     fn cluster(&self) -> Result<ClusterOptions, Failure> {
-        if !self.running.connect.endpoints.is_empty() {
+        if self.running.connect.names_cluster() {
             return Err("--endpoints needs a way to fail members: give --ssh, or --fault-command and --heal-command".into());
         }
         let mut options = self.setup.cluster()?;

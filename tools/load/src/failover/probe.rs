@@ -4,9 +4,9 @@ use std::io;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use kontiki_client::tls::for_host;
 use kontiki_harness::client::{CallError, Client, framed};
 use prost::Message;
-use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
@@ -33,10 +33,15 @@ impl Probed {
     }
 
     pub(super) async fn connect(&self) -> io::Result<Client> {
-        let Some(config) = self.access.tls.clone().filter(|_| self.endpoint.tls) else {
+        let Some(config) = self
+            .access
+            .tls
+            .clone()
+            .filter(|_| self.endpoint.is_secure())
+        else {
             return Client::connect(self.address).await;
         };
-        let name = ServerName::try_from(self.endpoint.host.clone()).map_err(io::Error::other)?;
+        let (config, name) = for_host(&config, self.endpoint.host())?;
         let socket = TcpStream::connect(self.address).await?;
         socket.set_nodelay(true)?;
         let stream = TlsConnector::from(config).connect(name, socket).await?;

@@ -304,7 +304,7 @@ impl Link {
         if self.connecting.replace(true) {
             return None;
         }
-        let is_near = self.probed.address.ip().is_loopback() && !self.probed.endpoint.tls;
+        let is_near = self.probed.address.ip().is_loopback() && !self.probed.endpoint.is_secure();
         let time_max = if is_near {
             CONNECT_TIME_MAX
         } else {

@@ -141,7 +141,7 @@ impl Link {
                         .receive(&buffer[..count], &mut |event| sink(event, at_ns))
                         .map_err(|fault| fault.0)?;
                     // A short read has emptied the socket.
-                    if count < READ_BYTES && !self.place.endpoint.tls {
+                    if count < READ_BYTES && !self.place.endpoint.is_secure() {
                         break;
                     }
                 }

@@ -15,7 +15,7 @@ use super::{Survey, whole_ns};
 use crate::measure::{Coincidence, Evidence, Server};
 use crate::report::number::time;
 use crate::result::{INTERVALS_MAX, MemberResult, Reading, RunResult};
-use crate::wire::Metrics;
+use crate::wire::{MemberFacts, Metrics};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Shortest time with means. The last reading may be shorter, and servers count CPU time in steps of 10 ms.
@@ -120,11 +120,13 @@ fn observe(member: &Reached, plan: &Plan, begin_ns: u64, end: &Receiver<()>) -> 
         let has_ended = waited != Err(RecvTimeoutError::Timeout)
             || observed.readings.len() + 1 >= INTERVALS_MAX;
         due_ns = plan.now_ns() + whole_ns(INTERVAL);
-        match Metrics::read(&member.endpoint, &plan.spec.access) {
+        match plan.spec.access.metrics(&member.endpoint) {
             // The next reading covers the time of a failed read.
-            Err(_) => {}
-            Ok(page) if page.is_foreign_to(member.id()) => observed.is_balanced = true,
-            Ok(page) => {
+            None => {}
+            Some(page) if page.member_id().is_some_and(|id| id != member.id()) => {
+                observed.is_balanced = true
+            }
+            Some(page) => {
                 let leads = page.sum("etcd_server_is_leader");
                 observed.has_changed_role |=
                     leads.is_some_and(|leads| (leads > 0.0) != member.leads());

@@ -10,14 +10,14 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use kontiki_harness::messages::watch_request::RequestUnion;
-use kontiki_harness::messages::{WatchCreateRequest, WatchRequest, WatchResponse};
+use kontiki_harness::messages::{RangeResponse, WatchCreateRequest, WatchRequest, WatchResponse};
 use prost::Message as _;
 
 use crate::history::{
     self, Answer, Base, Entry, Header, Operation, Outcome, RecordBuffer, RecordWriter, WatchEntry,
     WatchNotice,
 };
-use crate::wire::{CallError, End, Method, call};
+use crate::wire::{CallError, End, Method};
 use crate::workload::{Kind, messages};
 
 use super::{Reached, RunError, RunSpec};
@@ -84,15 +84,9 @@ pub(super) fn start(
 ) -> Result<RecordWriter<File>, RunError> {
     let (writer, endpoint) = (record.create()?, &member.endpoint);
     let read = |key: &[u8], end: &[u8]| {
-        let request = messages::range(key, end, false).encode_to_vec();
-        call(
-            endpoint,
-            spec.access.tls.as_ref(),
-            spec.access.token(),
-            Method::Range,
-            &request,
-            spec.timeout,
-        )
+        let request = messages::range(key, end, false);
+        spec.access
+            .call::<RangeResponse>(endpoint, Method::Range, &request, spec.timeout)
     };
     let prefix = &spec.workload.keys.prefix;
     // Records with different prefixes can be checked together only if each begins with all keys.
@@ -110,7 +104,7 @@ pub(super) fn start(
     let state = state.map_err(|error| {
         RunError::Preparation(format!("reading the initial state: {error}; {remedy}"))
     })?;
-    let state = history::answer(Method::Range.path(), &state[..]);
+    let state = history::answer(Method::Range.path(), &state.encode_to_vec()[..]);
     let Some((revision, Answer::Range(state))) = state else {
         return Err(RunError::Preparation(
             "reading the initial state: malformed response".into(),

@@ -5,7 +5,6 @@ use kontiki_stalls::{Id, Recording};
 use super::calls::SECOND_NS;
 use super::target::Reached;
 use super::worker::Plan;
-use crate::wire::read_page;
 
 /// Time between two reads. A restart of the member loses at most this, and clocks drift little within it.
 const INTERVAL_NS: u64 = 15 * SECOND_NS;
@@ -37,7 +36,7 @@ impl Recordings {
         }
         self.tried_ns = now_ns;
         let read = |path: &str| {
-            let page = read_page(&member.endpoint, &plan.spec.access, path).ok()?;
+            let page = plan.spec.access.page(&member.endpoint, path)?;
             let received_us = (plan.now_ns() / 1_000) as i64;
             let recording: Recording = serde_json::from_str(&page).ok()?;
             let offset_us = recording.offset_us(received_us);

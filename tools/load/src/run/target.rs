@@ -9,7 +9,7 @@ use kontiki_harness::messages::{Member, MemberListResponse, StatusResponse};
 
 use crate::report::number::counted;
 use crate::result::{RunResult, Target};
-use crate::wire::{Access, CallError, Endpoint, Method, Metrics};
+use crate::wire::{Access, CallError, Endpoint, MemberFacts, Method, Metrics, address};
 
 use super::{RunError, RunSpec};
 
@@ -102,7 +102,7 @@ impl Survey {
         let reach = |endpoint: &Endpoint| {
             Ok(Reached {
                 status: access.call(endpoint, Method::Status, &(), time_max)?,
-                address: endpoint.address(time_max)?,
+                address: address(endpoint)?,
                 name: endpoint.authority(),
                 endpoint: endpoint.clone(),
             })
@@ -196,11 +196,14 @@ impl Survey {
         if self.relay().is_some() {
             return;
         }
-        let metrics = Metrics::read(&self.up[0].endpoint, access).ok();
+        let metrics = access.metrics(&self.up[0].endpoint);
         if let Some((program, version)) = metrics.as_ref().and_then(Metrics::program) {
             (self.target.program, self.target.version) = (program.to_owned(), version.to_owned());
         }
-        if let Some(commit) = metrics.as_ref().and_then(Metrics::commit) {
+        if let Some(commit) = metrics
+            .as_ref()
+            .and_then(|page| page.text("kontiki_source_commit"))
+        {
             self.target.version = format!("{}+{commit}", self.target.version);
         }
     }

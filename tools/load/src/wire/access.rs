@@ -1,29 +1,41 @@
-//! Credentials for a cluster, and blocking calls with them.
+//! Credentials for a cluster, and blocking calls with them, for requests beside the load.
 //!
 //! All threads share one token. It ends when a member restarts, or after a fixed time, so a login may be repeated.
 
 use std::fmt;
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use kontiki_harness::messages::{AuthenticateRequest, AuthenticateResponse};
+use kontiki_client::tls::access::{ClientAccess, Login};
+use kontiki_client::{Client, ClientError, NEVER, Settings, addresses};
 use prost::Message;
 use rustls::ClientConfig;
 
-use super::{CallError, Endpoint, Method, call};
+use super::{Endpoint, MESSAGE_BYTES_MAX, Method, Metrics};
+
+/// Time limit of a page.
+const PAGE_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// TLS configuration and login. The default has neither. Clones share the token.
 #[derive(Clone, Default)]
 pub struct Access {
     pub tls: Option<Arc<ClientConfig>>,
     login: Option<Login>,
+    /// Empty if the cluster has no authentication.
     token: Arc<Mutex<Option<String>>>,
 }
 
-#[derive(Clone, Default)]
-pub struct Login {
-    pub user: String,
-    pub password: String,
+#[derive(Debug, thiserror::Error)]
+pub enum CallError {
+    #[error("{0}: {1}")]
+    Connection(Endpoint, String),
+    #[error("{endpoint}: gRPC code {code}: {message}")]
+    Refused {
+        endpoint: Endpoint,
+        code: u32,
+        message: String,
+    },
 }
 
 impl Access {
@@ -37,25 +49,14 @@ impl Access {
 
     /// Returns the token of the last login.
     pub fn token(&self) -> Option<String> {
-        self.locked_token().clone()
+        self.locked_token()
+            .clone()
+            .filter(|token| !token.is_empty())
     }
 
-    /// Replaces the token. Does nothing without a user, or if the cluster has no authentication.
+    /// Replaces the token. Does nothing without a user.
     pub fn log_in(&self, endpoint: &Endpoint, time_max: Duration) -> Result<(), CallError> {
-        let Some(Login { user, password }) = self.login.clone() else {
-            return Ok(());
-        };
-        let request = AuthenticateRequest {
-            name: user,
-            password,
-        };
-        match self.call_with(None, endpoint, Method::Authenticate, &request, time_max) {
-            Ok(AuthenticateResponse { token, .. }) => *self.locked_token() = Some(token),
-            Err(CallError::Refused { message, .. })
-                if message.contains("authentication is not enabled") => {}
-            Err(error) => return Err(error),
-        }
-        Ok(())
+        self.with_client(endpoint, time_max, Client::log_in)
     }
 
     /// Calls a method on a connection of its own. Logs in first if there is no valid token.
@@ -66,37 +67,68 @@ impl Access {
         request: &impl Message,
         time_max: Duration,
     ) -> Result<R, CallError> {
-        if self.token().is_none() {
-            self.log_in(endpoint, time_max)?;
-        }
-        let attempt = || self.call_with(self.token(), endpoint, method, request, time_max);
-        match attempt() {
-            Err(CallError::Refused { message, .. }) if rejects_token(&message) => {
-                self.log_in(endpoint, time_max)?;
-                attempt()
-            }
-            result => result,
-        }
+        self.with_client(endpoint, time_max, |client| {
+            client.call_path(method.path(), request)
+        })
     }
 
-    fn call_with<R: Message + Default>(
+    /// Returns the body of a page, if the endpoint serves it.
+    pub(crate) fn page(&self, endpoint: &Endpoint, path: &str) -> Option<String> {
+        let page = self.with_client(endpoint, PAGE_TIME_MAX, |client| client.page(path));
+        page.ok().filter(|page| page.0 == 200).map(|page| page.1)
+    }
+
+    pub(crate) fn metrics(&self, endpoint: &Endpoint) -> Option<Metrics> {
+        self.page(endpoint, "/metrics").map(Metrics)
+    }
+
+    /// Runs `work` with the shared token, and keeps the one that it gets. `time_max` excludes the lookup of the name.
+    fn with_client<T>(
         &self,
-        token: Option<String>,
         endpoint: &Endpoint,
-        method: Method,
-        request: &impl Message,
         time_max: Duration,
-    ) -> Result<R, CallError> {
-        let response = call(
-            endpoint,
-            self.tls.as_ref(),
-            token,
-            method,
-            &request.encode_to_vec(),
-            time_max,
-        )?;
-        R::decode(&response[..])
-            .map_err(|error| CallError::Connection(endpoint.clone(), error.to_string()))
+        work: impl FnOnce(&mut Client) -> Result<T, kontiki_client::CallError>,
+    ) -> Result<T, CallError> {
+        address(endpoint)?;
+        let token = self.locked_token().clone();
+        let settings = Settings {
+            access: ClientAccess {
+                login: self.login.clone(),
+                connect_time: time_max,
+                call_time: time_max,
+                ..ClientAccess::default()
+            },
+            request_bytes_max: u64::MAX,
+            response_bytes_max: MESSAGE_BYTES_MAX as u64,
+            token: token.clone(),
+            ..Settings::default()
+        };
+        let mut client = Client::with_tls(settings, endpoint, self.tls.clone());
+        let result = work(&mut client);
+        if let Some(new) = client
+            .settings
+            .token
+            .filter(|new| Some(new) != token.as_ref())
+        {
+            *self.locked_token() = Some(new);
+        }
+        result.map_err(|error| {
+            let endpoint = endpoint.clone();
+            let why = match error.cause() {
+                ClientError::Refused { code, message } => {
+                    let (code, message) = (*code, message.clone());
+                    return CallError::Refused {
+                        endpoint,
+                        code,
+                        message,
+                    };
+                }
+                ClientError::Late => "timed out".to_owned(),
+                ClientError::Closed => "the server closed the connection".to_owned(),
+                other => other.to_string(),
+            };
+            CallError::Connection(endpoint, why)
+        })
     }
 
     fn locked_token(&self) -> MutexGuard<'_, Option<String>> {
@@ -113,4 +145,12 @@ impl fmt::Debug for Access {
 /// Returns whether the message of an error asks for a new login.
 pub(crate) fn rejects_token(message: &str) -> bool {
     message.contains("invalid auth token") || message.contains("revision of auth store is old")
+}
+
+/// Returns the address of an endpoint. After a successful call, it is the address that has served that call.
+pub(crate) fn address(endpoint: &Endpoint) -> Result<SocketAddr, CallError> {
+    let found = addresses::look_up(endpoint, NEVER);
+    let found =
+        found.map_err(|error| CallError::Connection(endpoint.clone(), error.to_string()))?;
+    Ok(*found.first().expect("no endpoint is a Unix socket"))
 }

@@ -7,11 +7,12 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use foldhash::fast::FixedState;
+use kontiki_client::ResponseFields;
 use kontiki_harness::messages as paths;
 use kontiki_http2::{Closed, Event as Http2Event, Field, Head, Rate, Reason, Settings};
 
 use super::UNSENT_BYTES_MAX;
-use super::response::{self, End, ResponseFields};
+use super::response::{self, End};
 
 /// Receive window of one stream.
 const STREAM_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
@@ -43,7 +44,6 @@ pub enum Method {
     LeaseKeepAlive,
     Status,
     MemberList,
-    Authenticate,
     Timeouts,
     SetTimeouts,
     Shards,
@@ -64,7 +64,6 @@ impl Method {
             Method::LeaseKeepAlive => paths::LEASE_KEEP_ALIVE,
             Method::Status => paths::STATUS,
             Method::MemberList => paths::MEMBER_LIST,
-            Method::Authenticate => "/etcdserverpb.Auth/Authenticate",
             Method::Timeouts => "/kontiki.Admin/Timeouts",
             Method::SetTimeouts => "/kontiki.Admin/SetTimeouts",
             Method::Shards => "/kontiki.Admin/Shards",
@@ -343,7 +342,7 @@ impl Connection {
                     end: false,
                     ..
                 } => {
-                    if let Some(refused) = fields.refused_by_http() {
+                    if let Some(refused) = response::refused_by_http(&fields) {
                         self.rests.entry(stream).or_default().refused = Some(refused);
                     }
                     continue;
@@ -361,7 +360,7 @@ impl Connection {
                 } => {
                     let rest = self.rests.get_mut(&stream);
                     let refused = rest.and_then(|rest| rest.refused.take());
-                    (stream, token, Some(fields.end(refused)))
+                    (stream, token, Some(response::end(&fields, refused)))
                 }
                 Http2Event::Reset {
                     stream,

@@ -4,29 +4,23 @@
 //! until the end of a turn. A [`Socket`] transfers them, plain or through TLS. All buffers have limits, and no byte of a
 //! server causes a panic.
 //!
-//! Runs on the thread that owns the connection. Must never block, except in [`call()`], [`Access`], the
-//! lookup of an [`Endpoint`] and the read of metrics.
+//! Runs on the thread that owns the connection. Must never block, except in [`Access`], which uses the client of all commands.
 
 mod access;
-mod call;
 mod connection;
-mod endpoint;
 mod metrics;
-mod page;
 mod response;
 mod socket;
-mod tls;
 
-pub(crate) use access::rejects_token;
-pub use access::{Access, Login};
-pub use call::{CallError, call};
+pub use access::{Access, CallError};
+pub(crate) use access::{address, rejects_token};
 pub use connection::{CallOptions, Connection, Event, Fault, Method, Started};
-pub use endpoint::{Endpoint, EndpointError};
-pub(crate) use metrics::Metrics;
-pub(crate) use page::read_page;
+pub use kontiki_client::Url as Endpoint;
+pub(crate) use kontiki_client::metrics::Metrics;
+pub(crate) use metrics::MemberFacts;
 pub use response::End;
+pub(crate) use socket::HTTP2;
 pub use socket::{Received, Sent, Socket};
-pub use tls::{TlsError, TlsOptions, client_config};
 
 /// Size of one read from a socket.
 pub const READ_BYTES: usize = 64 * 1024;

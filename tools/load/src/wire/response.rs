@@ -1,24 +1,12 @@
 //! Responses of gRPC: their messages, and how they end.
 
-use kontiki_http2::{Farewell, Fields, Reason};
-use percent_encoding::percent_decode_str;
+use kontiki_client::{Code, ResponseFields};
+use kontiki_http2::{Farewell, Reason};
 
 use super::MESSAGE_BYTES_MAX;
 
 /// Size of gRPC's message prefix: compression flag and length.
 const PREFIX_BYTES: usize = 5;
-
-/// gRPC codes that the client itself gives to failed calls.
-mod code {
-    pub(super) const CANCELLED: u32 = 1;
-    pub(super) const UNKNOWN: u32 = 2;
-    pub(super) const PERMISSION_DENIED: u32 = 7;
-    pub(super) const RESOURCE_EXHAUSTED: u32 = 8;
-    pub(super) const UNIMPLEMENTED: u32 = 12;
-    pub(super) const INTERNAL: u32 = 13;
-    pub(super) const UNAVAILABLE: u32 = 14;
-    pub(super) const UNAUTHENTICATED: u32 = 16;
-}
 
 /// End of a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,56 +24,29 @@ pub enum End {
     Broken(String),
 }
 
-/// Relevant fields of a response.
-#[derive(Clone, Debug, Default)]
-pub(super) struct ResponseFields {
-    http_status: Option<u16>,
-    grpc_status: Option<u32>,
-    /// Percent-encoded.
-    grpc_message: Option<Box<str>>,
+/// Maps an HTTP status other than 200 to gRPC's meaning.
+pub(super) fn refused_by_http(fields: &ResponseFields) -> Option<End> {
+    let status = fields.http_status?;
+    let code = match status {
+        200 => return None,
+        400 => Code::Internal,
+        401 => Code::Unauthenticated,
+        403 => Code::PermissionDenied,
+        404 => Code::Unimplemented,
+        429 | 502..=504 => Code::Unavailable,
+        _ => Code::Unknown,
+    };
+    Some(End::NoStatus(code as u32, format!("HTTP status {status}")))
 }
 
-impl Fields for ResponseFields {
-    fn add(&mut self, name: &[u8], value: &[u8]) {
-        let text = || String::from_utf8_lossy(value);
-        match name {
-            b":status" => self.http_status = Some(text().parse().unwrap_or_default()),
-            // gRPC treats a malformed status as an unknown error.
-            b"grpc-status" => self.grpc_status = Some(text().parse().unwrap_or(code::UNKNOWN)),
-            b"grpc-message" => self.grpc_message = Some(text().into()),
-            _ => {}
-        }
-    }
-}
-
-impl ResponseFields {
-    /// Maps an HTTP status other than 200 to gRPC's meaning.
-    pub(super) fn refused_by_http(&self) -> Option<End> {
-        let status = self.http_status?;
-        let code = match status {
-            200 => return None,
-            400 => code::INTERNAL,
-            401 => code::UNAUTHENTICATED,
-            403 => code::PERMISSION_DENIED,
-            404 => code::UNIMPLEMENTED,
-            429 | 502..=504 => code::UNAVAILABLE,
-            _ => code::UNKNOWN,
-        };
-        Some(End::NoStatus(code, format!("HTTP status {status}")))
-    }
-
-    /// Returns the end of a call with these last fields. `refused` is the error in its first ones.
-    pub(super) fn end(&self, refused: Option<End>) -> End {
-        match self.grpc_status {
-            Some(0) => End::Ok,
-            Some(code) => {
-                let message = self.grpc_message.as_deref().unwrap_or_default();
-                End::Status(code, percent_decode_str(message).decode_utf8_lossy().into())
-            }
-            None => refused
-                .or_else(|| self.refused_by_http())
-                .unwrap_or_else(|| End::NoStatus(code::UNKNOWN, NO_STATUS.into())),
-        }
+/// Returns the end of a call with these last fields. `refused` is the error in its first ones.
+pub(super) fn end(fields: &ResponseFields, refused: Option<End>) -> End {
+    match fields.code() {
+        Some(0) => End::Ok,
+        Some(code) => End::Status(code, fields.status().message.into_owned()),
+        None => refused
+            .or_else(|| refused_by_http(fields))
+            .unwrap_or_else(|| End::NoStatus(Code::Unknown as u32, NO_STATUS.into())),
     }
 }
 
@@ -93,7 +54,7 @@ const NO_STATUS: &str = "the answer ended without a status";
 
 /// Returns the end of a call whose response has no last fields.
 pub(super) fn cut() -> End {
-    End::NoStatus(code::INTERNAL, NO_STATUS.into())
+    End::NoStatus(Code::Internal as u32, NO_STATUS.into())
 }
 
 /// Maps a reset of a stream to gRPC's meaning.
@@ -101,10 +62,10 @@ pub(super) fn reset(reason: Reason, farewell: Option<&Farewell>) -> End {
     let text = format!("the stream was reset with HTTP/2 error {reason}");
     match reason {
         Reason::REFUSED_STREAM => End::NotTaken(farewell.map_or(text, retired)),
-        Reason::CANCEL => End::NoStatus(code::CANCELLED, text),
-        Reason::ENHANCE_YOUR_CALM => End::NoStatus(code::RESOURCE_EXHAUSTED, text),
-        Reason::INADEQUATE_SECURITY => End::NoStatus(code::PERMISSION_DENIED, text),
-        _ => End::NoStatus(code::INTERNAL, text),
+        Reason::CANCEL => End::NoStatus(Code::Canceled as u32, text),
+        Reason::ENHANCE_YOUR_CALM => End::NoStatus(Code::ResourceExhausted as u32, text),
+        Reason::INADEQUATE_SECURITY => End::NoStatus(Code::PermissionDenied as u32, text),
+        _ => End::NoStatus(Code::Internal as u32, text),
     }
 }
 
@@ -130,11 +91,11 @@ pub(super) fn take_messages<'a>(
         let size = u32::from_be_bytes(*size) as usize;
         if *compressed != 0 {
             let why = "a compressed message, which was not asked for";
-            return Err(End::NoStatus(code::INTERNAL, why.into()));
+            return Err(End::NoStatus(Code::Internal as u32, why.into()));
         }
         if size > MESSAGE_BYTES_MAX {
             let why = format!("a message of {size} bytes");
-            return Err(End::NoStatus(code::RESOURCE_EXHAUSTED, why));
+            return Err(End::NoStatus(Code::ResourceExhausted as u32, why));
         }
         let Some((message, rest)) = rest.split_at_checked(size) else {
             break;

@@ -5,13 +5,14 @@ use std::net::{SocketAddr, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 
+use kontiki_client::tls::{explain, for_host};
 use rustix::net::{AddressFamily, SocketFlags, SocketType};
-use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection};
 
 use super::Endpoint;
-use super::tls::HTTP2;
 
+/// Name of HTTP/2 in the handshake.
+pub(crate) const HTTP2: &[u8] = b"h2";
 /// Limit of plaintext that TLS buffers. The rest stays in the connection, and counts against its limit.
 const PLAINTEXT_BYTES_MAX: usize = 64 * 1024;
 
@@ -64,21 +65,11 @@ impl Socket {
             Ok(()) | Err(rustix::io::Errno::INPROGRESS) => {}
             Err(error) => return Err(error.into()),
         }
-        Socket::over(stream, endpoint, tls)
-    }
-
-    /// Takes a non-blocking stream, on which nothing has been sent.
-    pub(super) fn over(
-        stream: TcpStream,
-        endpoint: &Endpoint,
-        tls: Option<&Arc<ClientConfig>>,
-    ) -> io::Result<Socket> {
-        let tls = match tls.filter(|_| endpoint.tls) {
+        let tls = match tls.filter(|_| endpoint.is_secure()) {
             None => None,
             Some(config) => {
-                let name = ServerName::try_from(endpoint.host.clone()).map_err(io::Error::other)?;
-                let mut session =
-                    ClientConnection::new(Arc::clone(config), name).map_err(io::Error::other)?;
+                let (config, name) = for_host(config, endpoint.host())?;
+                let mut session = ClientConnection::new(config, name).map_err(io::Error::other)?;
                 session.set_buffer_limit(Some(PLAINTEXT_BYTES_MAX));
                 let agreed = false;
                 Some(Box::new(Tls { session, agreed }))
@@ -193,7 +184,7 @@ impl Tls {
             if let Err(error) = self.session.process_new_packets() {
                 // Send the alert with the reason; ignore errors.
                 let _ = self.session.write_tls(stream);
-                return Err(io::Error::new(io::ErrorKind::InvalidData, error));
+                return Err(explain(error));
             }
             if !self.agreed && !self.session.is_handshaking() {
                 if self.session.alpn_protocol() != Some(HTTP2) {
@@ -211,12 +202,12 @@ impl Tls {
 mod tests {
     use std::sync::mpsc;
 
+    use kontiki_client::tls::ClientFiles;
     use rustix::event::{PollFd, PollFlags, poll};
     use rustls::crypto::aws_lc_rs;
     use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
     use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
-    use super::super::{TlsOptions, client_config};
     use super::*;
 
     fn server_config() -> Arc<ServerConfig> {
@@ -258,12 +249,12 @@ mod tests {
             stream.read_exact(&mut all).expect("all bytes");
             all
         });
-        let endpoint: Endpoint = format!("https://{address}").parse().expect("an endpoint");
-        let config = client_config(&TlsOptions {
-            insecure_skip_tls_verify: true,
-            ..TlsOptions::default()
-        })
-        .expect("a client");
+        let endpoint = Endpoint::parse(&format!("https://{address}")).expect("an endpoint");
+        let files = ClientFiles {
+            trusts_all: true,
+            ..ClientFiles::default()
+        };
+        let config = files.load(HTTP2).expect("a client");
         let mut socket = Socket::connect(&endpoint, address, Some(&config)).expect("a socket");
         wait(&socket, PollFlags::OUT);
         socket.connected().expect("it listens");

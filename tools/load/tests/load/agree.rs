@@ -1,7 +1,8 @@
 //! The hand-written client and one made with `h2` get the same answers from a real server.
 
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_harness::client::{CallError as ReferenceError, Client, block_on};
@@ -9,7 +10,7 @@ use kontiki_harness::messages::{
     PUT, PutRequest, PutResponse, RANGE, RangeRequest, RangeResponse, TXN, TxnRequest, TxnResponse,
 };
 use kontiki_harness::server::{Server, ServerOptions, etcd_program, kontiki_program};
-use kontiki_load::wire::{CallError, Endpoint, Method, call};
+use kontiki_load::wire::{CallOptions, Connection, End, Event, Method};
 use prost::Message;
 
 /// Response, or code and text of an error.
@@ -36,25 +37,45 @@ fn ask<A: Message + Default>(
         ReferenceError::Refused { code, message } => (code, message),
         other => panic!("{other}"),
     });
-    let endpoint: Endpoint = options
-        .client_address()
-        .to_string()
-        .parse()
-        .expect("an endpoint");
-    let own = call(
-        &endpoint,
-        None,
-        None,
-        method,
-        &request.encode_to_vec(),
-        Duration::from_secs(20),
-    );
-    let own = match own {
-        Ok(message) => Ok(A::decode(&message[..]).expect("a message")),
-        Err(CallError::Refused { code, message, .. }) => Err((code, message)),
-        Err(other) => panic!("{other}"),
-    };
-    (reference, own)
+    let own = call(options, method, &request.encode_to_vec());
+    (
+        reference,
+        own.map(|message| A::decode(&message[..]).expect("a message")),
+    )
+}
+
+/// Makes one call with the connection of the load.
+fn call(options: &ServerOptions, method: Method, request: &[u8]) -> Said<Vec<u8>> {
+    let mut socket = TcpStream::connect(options.client_address()).expect("a connection");
+    let authority = options.client_address().to_string();
+    let mut connection = Connection::new(&CallOptions {
+        scheme: "http",
+        authority,
+        timeout: None,
+        auth_token: None,
+    });
+    let (mut request, mut response, mut end) = (Some(request), Vec::new(), None);
+    while end.is_none() {
+        if let Some(request) = request.take_if(|_| connection.is_ready()) {
+            connection.start(method, request, true, 0);
+        }
+        socket
+            .write_all(&std::mem::take(connection.out()))
+            .expect("the server reads");
+        let mut buffer = [0; 16 << 10];
+        let count = socket.read(&mut buffer).expect("the server responds");
+        assert!(count > 0, "the server has closed the connection");
+        let received = connection.receive(&buffer[..count], &mut |event| match event {
+            Event::Message(_, message) => response = message.to_vec(),
+            Event::Ended(_, ended) => end = Some(ended),
+        });
+        received.expect("valid HTTP/2");
+    }
+    match end {
+        Some(End::Ok) => Ok(response),
+        Some(End::Status(code, message)) => Err((code, message)),
+        other => panic!("{other:?}"),
+    }
 }
 
 /// Goal: both clients get the same responses and errors, for values of every size.

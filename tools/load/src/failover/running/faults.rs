@@ -54,10 +54,10 @@ impl FaultFlags {
             self.commands(*fault)?;
         }
         for member in members {
-            let host = &member.endpoint.host;
+            let host = member.endpoint.host();
             if members
                 .iter()
-                .filter(|other| other.endpoint.host == *host)
+                .filter(|other| other.endpoint.host() == host)
                 .count()
                 > 1
             {
@@ -114,7 +114,7 @@ impl FaultFlags {
     }
 
     fn start(&self, member: &Reached, arguments: &[String]) -> Result<Guard, Failure> {
-        let (mut command, host) = (Command::new("sh"), &member.endpoint.host);
+        let (mut command, host) = (Command::new("sh"), member.endpoint.host());
         match &self.ssh {
             None => command.args(arguments),
             Some(ssh) => {
@@ -134,7 +134,7 @@ impl FaultFlags {
         command
             .env("FAULT_MEMBER", &member.name)
             .env("FAULT_HOST", host)
-            .env("FAULT_PORT", member.endpoint.port.to_string());
+            .env("FAULT_PORT", member.endpoint.port().to_string());
         Guard::start(
             &mut command,
             format!("the fault of member {:?}", member.name),
