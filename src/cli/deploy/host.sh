@@ -513,7 +513,9 @@ uninstall() {
 
 # Succeeds if the data that has last run here is in sight. Older deployments have no list of that data.
 sees_last_data() {
-    last=$(tail --lines 1 $etc/served 2>/dev/null || true)
+    last=
+    ! ls $etc | grep -qx served || last=$(tail --lines 1 $etc/served) ||
+        fail "cannot read $etc/served, which names the member's data; repair or remove that file"
     grep -qsaF -e "$last" $state/data/identity* $state/data-until-*/identity*
 }
 

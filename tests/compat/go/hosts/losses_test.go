@@ -229,7 +229,9 @@ func TestDeletionNeedsTheDisk(t *testing.T) {
 		s.fails(remedy, "--remove", "--delete-data")
 	}
 	member.Must(os.Stat(s.pki("founded")))
-	h.run("test -e /etc/kontiki/served; mv -T " + unmountedDisk + " " + mountPoint)
+	h.run("mv -T " + unmountedDisk + " " + mountPoint + "; cd /etc/kontiki; mv served /root; ln -s served served")
+	s.fails("cannot read /etc/kontiki/served", "--remove", "--delete-data")
+	h.run("rm /etc/kontiki/served; mv /root/served /etc/kontiki")
 	s.apply("--remove", "--delete-data")
 	h.run(`test -z "$(ls -A ` + mountPoint + `)"`)
 
