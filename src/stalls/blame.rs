@@ -24,8 +24,8 @@ const EXPLAINED_MIN: usize = 5;
 const PIPELINED_WAITS_MAX: i64 = 6;
 /// Most turns of cores that a commit or an election waits for.
 const TURNS_MAX: i64 = 12;
-/// Shortest wait for a peer that counts against the link. A shorter pause of the peer may have gone unnoticed.
-const LINK_US_MIN: u32 = 20_000;
+/// Shortest wait that may count against a link for lack of another cause. Unrecorded stalls may add up to less.
+const LINK_US_MIN: i64 = 20_000;
 
 /// Request on the clock of the timeline.
 #[derive(Clone, Copy, Debug)]
@@ -72,6 +72,20 @@ impl Timeline {
                 && (length_us / 2..=length_us * 2).contains(&call.span().length_us())
         });
         moment.at_member(own, similar)
+    }
+
+    /// Returns the connection to the request's member, if its recording proves that the request spent most of its time
+    /// elsewhere. Only for reads and writes of keys, from the time at which they were sent: members record no other calls.
+    #[must_use]
+    pub fn blame_connection(&self, request: &Request) -> Option<Blame> {
+        let (id, span) = (request.member?, request.span);
+        let member = self.members.get(&id)?;
+        let is_outside = span.length_us() >= LINK_US_MIN
+            && self.covers(id, span.begin_us)
+            && self.covers(id, span.end_us)
+            && member.was_alert(request.shard.unwrap_or(0), span, span.length_us())
+            && member.call_us_max(span) <= span.length_us() / 3;
+        is_outside.then(|| Cause::Connection.at(id))
     }
 
     /// Returns the main cause of a call that `member` has recorded.
@@ -332,27 +346,40 @@ impl<'a> Moment<'a> {
         if peer == id {
             return disk();
         }
-        let otherwise = match self.timeline.covers(peer, self.at_us) {
-            // A peer that has started during the wait had to recover first.
-            true if wait.longest_us >= LINK_US_MIN
-                && self
-                    .timeline
-                    .covers(peer, self.at_us - i64::from(wait.longest_us)) =>
-            {
-                Blame {
-                    peer: Some(id),
-                    ..Cause::Link.at(peer)
-                }
-            }
-            true => Cause::Peer.at(peer),
-            false => return Some(Cause::Peer.at(peer)),
+        if !self.timeline.covers(peer, self.at_us) {
+            return Some(Cause::Peer.at(peer));
+        }
+        let link = || {
+            let blame = Blame {
+                peer: Some(id),
+                ..Cause::Link.at(peer)
+            };
+            self.is_link_slow([id, peer], shard, wait).then_some(blame)
         };
         self.job(peer, shard)
             .or_else(|| self.stopped(peer, shard))
             .or_else(disk)
             .or_else(|| self.busy(peer, shard))
             .or_else(|| self.busy(id, shard))
-            .or(Some(otherwise))
+            .or_else(link)
+            .or(Some(Cause::Peer.at(peer)))
+    }
+
+    /// Returns whether even the quickest round trip explains a wait, or both ends have proved that they did not pause.
+    fn is_link_slow(&self, ends: [Id; 2], shard: u32, wait: &Stall) -> bool {
+        let length_us = i64::from(wait.longest_us);
+        let around = Span {
+            begin_us: wait.span.begin_us.max(self.at_us - length_us),
+            end_us: wait.span.end_us.min(self.at_us + length_us),
+        };
+        // A member that has started during the wait had to recover first.
+        let was_alert = |id: &Id| {
+            self.timeline.covers(*id, self.at_us - length_us)
+                && self.timeline.members[id].was_alert(shard, around, length_us)
+        };
+        wait.round_trip_us
+            .is_some_and(|round_trip| round_trip.get() >= wait.longest_us / 2)
+            || length_us >= LINK_US_MIN && ends.iter().all(was_alert)
     }
 
     /// A pause counts for the whole member, because an idle core does not notice it.
@@ -382,7 +409,7 @@ impl<'a> Moment<'a> {
     /// Returns the cause of a core's stall. If the core has worked, that is the job of its shard.
     fn core(&self, id: Id, is_wanted: impl Fn(&Stall) -> bool) -> Option<Blame> {
         let stall = self.of(id).find(|stall| is_wanted(stall))?;
-        let has_worked = matches!(stall.cause, Cause::LongTurn | Cause::Busy);
+        let has_worked = matches!(stall.cause, Cause::LongTurn | Cause::Steal | Cause::Busy);
         let job = stall.shard.filter(|_| has_worked).and_then(|shard| {
             let mut others = [Cause::LargeRead, Cause::Checkpoint, Cause::Compaction].into_iter();
             self.job(id, shard)

@@ -12,6 +12,8 @@ pub enum Cause {
     Cpu,
     /// A core ran without polling for I/O.
     LongTurn,
+    /// The same, while the hypervisor took as much time from a CPU. Some kernels count that time as work.
+    Steal,
     /// A core was never idle.
     Busy,
     /// The shard wrote a checkpoint. That gets the blame only for a long turn or a busy core.
@@ -30,9 +32,9 @@ pub enum Cause {
     Disk,
     /// The log had entries that were not committed. Only leads to other causes.
     Commit,
-    /// A peer's response was outstanding.
+    /// A peer's response was outstanding, for a reason that is not recorded.
     Peer,
-    /// A peer's response was outstanding for long, while neither member had another stall.
+    /// A peer's response was outstanding for its round trip, or while both members were provably running.
     Link,
     /// The shard had no leader that serves.
     Election,
@@ -42,6 +44,8 @@ pub enum Cause {
     Queue,
     /// A request was being received, or its response sent.
     Transfer,
+    /// A request or its response was between the client and its member, which served all calls quickly.
+    Connection,
     /// Also a cause of a later version.
     #[serde(other)]
     Unknown,
@@ -50,7 +54,10 @@ pub enum Cause {
 impl Cause {
     /// Returns whether a core serves no request during such a stall.
     pub(crate) fn stops_core(self) -> bool {
-        matches!(self, Cause::Pause | Cause::Cpu | Cause::LongTurn)
+        matches!(
+            self,
+            Cause::Pause | Cause::Cpu | Cause::LongTurn | Cause::Steal
+        )
     }
 
     /// Returns whether a request passes only a few waits of such a series. Its delay then depends on the longest wait,
@@ -65,6 +72,7 @@ impl Cause {
             Cause::Pause => format!("a pause of {member}"),
             Cause::Cpu => format!("a CPU for {member}"),
             Cause::LongTurn => format!("a long turn of {member}"),
+            Cause::Steal => format!("stolen time or a long turn of {member}"),
             Cause::Busy => format!("a saturated core of {member}"),
             Cause::Checkpoint => format!("a checkpoint at {member}"),
             Cause::Compaction => format!("a compaction at {member}"),
@@ -73,12 +81,13 @@ impl Cause {
             Cause::LargeWrite => format!("a large write at {member}"),
             Cause::Apply => format!("{member} to apply entries"),
             Cause::Disk => format!("the disk of {member}"),
-            Cause::Peer => format!("a response of {member}"),
+            Cause::Peer => format!("a response of {member}, for an unknown reason"),
             Cause::Link => format!("the link between {member} and {peer}"),
             Cause::Election => format!("an election after the leader {member}"),
             Cause::Memory => format!("the client memory of {member}"),
             Cause::Queue => format!("other requests at {member}"),
             Cause::Transfer => format!("the transfer between client and {member}"),
+            Cause::Connection => format!("the connection to {member}"),
             Cause::Commit | Cause::Unknown => "an unknown cause".to_owned(),
         }
     }
@@ -91,6 +100,7 @@ impl Cause {
             Cause::Pause => "Look for a paused virtual machine, a stopped process, or swapping.",
             Cause::Cpu => "Give the member CPUs of its own, or raise the CPU limit of its container.",
             Cause::LongTurn => "Look for very large requests with `kontiki ctl top`, and for a lack of memory.",
+            Cause::Steal => "Check the steal time of its virtual machine, and give it dedicated CPUs.",
             Cause::Busy | Cause::Queue => "Lower the load, or find its source with `kontiki ctl top`.",
             Cause::Checkpoint => "Leave the shard's core more idle time, or take fewer snapshots.",
             Cause::Compaction => "Compact more often, in smaller steps.",
@@ -99,11 +109,12 @@ impl Cause {
             Cause::LargeWrite => "Find the client with `kontiki ctl top`, and split its writes.",
             Cause::Apply => "Look for large writes and deletions, or give the member a faster CPU.",
             Cause::Disk => "Check it with `kontiki preflight`.",
-            Cause::Peer => "Check in its log whether it was down, and its link with `kontiki tune`.",
+            Cause::Peer => "Check whether it was down or paused, and its link with `kontiki tune`.",
             Cause::Link => "Check its latency with `kontiki tune`, and look for lost packets.",
             Cause::Election => "Read that member's log, and check the timeouts with `kontiki tune`.",
             Cause::Memory => "Send fewer large requests at a time, or raise --memory-budget-bytes.",
             Cause::Transfer => "Look for large messages, a slow client, or a slow network.",
+            Cause::Connection => "Check the network and any proxy between the client and that member.",
             Cause::Commit | Cause::Unknown => "No recorded stall explains them.",
         }
     }

@@ -4,7 +4,7 @@
 //! timeline, and follows a request from member to member until it finds a cause. Opens no file, and reads no clock.
 //!
 //! ```text
-//! account     a thread's time with and without a CPU
+//! account     a thread's time with and without a CPU, and stolen time
 //! cause       the causes, with their texts and remedies
 //! recording   the document that a member serves
 //! retention   what a member keeps, in bounded memory
@@ -23,7 +23,7 @@ mod summary;
 mod tests;
 mod timeline;
 
-pub use account::{Account, read_cpu_wait};
+pub use account::{Account, StolenTime, read_cpu_wait};
 pub use blame::{Blame, Request, dominant};
 pub use cause::Cause;
 pub use recording::{

@@ -4,7 +4,7 @@
 //! for a reader. Readers ignore unknown fields.
 
 use std::fmt;
-use std::num::ParseIntError;
+use std::num::{NonZeroU32, ParseIntError};
 
 use serde::{Deserialize, Serialize};
 
@@ -36,6 +36,9 @@ pub struct Recording {
     pub seconds: Vec<Second>,
     pub stalls: Vec<Stall>,
     pub calls: Vec<SlowCall>,
+    /// [`Second::sleeps_us`] of the time after the last second.
+    #[serde(default)]
+    pub sleeps_us: Vec<u32>,
 }
 
 /// Id of a member. It is hexadecimal text, because JavaScript has no such numbers.
@@ -76,6 +79,9 @@ pub struct Second {
     pub sync_ms: Option<f32>,
     /// Share of the time in which each core has worked.
     pub core_loads: Vec<f32>,
+    /// Longest sleep of each core that may hide a pause. Older versions have none.
+    #[serde(default)]
+    pub sleeps_us: Vec<u32>,
 }
 
 /// Wait of a member, or an unbroken series of similar waits.
@@ -92,6 +98,9 @@ pub struct Stall {
     /// The awaited peer, the member that completed a commit, or the leader before an election.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub peer: Option<Id>,
+    /// Shortest recent round trip to that peer. No stall of a member raises it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub round_trip_us: Option<NonZeroU32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -150,6 +159,10 @@ impl Span {
         self.end_us - self.begin_us
     }
 
+    pub(crate) fn overlaps(self, other: Span) -> bool {
+        self.begin_us <= other.end_us && other.begin_us <= self.end_us
+    }
+
     #[must_use]
     pub fn contains(self, at_us: i64) -> bool {
         (self.begin_us..=self.end_us).contains(&at_us)
@@ -166,6 +179,7 @@ impl Stall {
             longest_us: span.length_us().clamp(0, u32::MAX.into()) as u32,
             shard: None,
             peer: None,
+            round_trip_us: None,
         }
     }
 }

@@ -25,9 +25,10 @@ const _: () = assert!(
 pub struct Retained {
     since_us: i64,
     seconds: VecDeque<(Second, Vec<Stall>, Vec<SlowCall>)>,
-    /// Stalls and calls of the second that has not ended.
+    /// Stalls, calls and sleeps of the second that has not ended.
     stalls: Vec<Stall>,
     calls: Vec<SlowCall>,
+    sleeps_us: Vec<u32>,
     leaders: BTreeMap<u32, VecDeque<Leadership>>,
 }
 
@@ -84,7 +85,14 @@ impl Retained {
         changes.push_back(leadership);
     }
 
-    pub fn end_second(&mut self, second: Second) {
+    /// Notes a sleep of a core that may hide a pause. A reader trusts only cores with such a note, even of zero.
+    pub fn add_sleep(&mut self, core: usize, length_us: u32) {
+        self.sleeps_us.resize(self.sleeps_us.len().max(core + 1), 0);
+        self.sleeps_us[core] = self.sleeps_us[core].max(length_us);
+    }
+
+    pub fn end_second(&mut self, mut second: Second) {
+        second.sleeps_us = std::mem::take(&mut self.sleeps_us);
         if self.seconds.len() == SECONDS_MAX
             && let Some((oldest, ..)) = self.seconds.pop_front()
         {
@@ -129,6 +137,7 @@ impl Retained {
                 .filter(|call| call.end_us > since_us)
                 .copied()
                 .collect(),
+            sleeps_us: self.sleeps_us.clone(),
             ..Recording::default()
         }
     }

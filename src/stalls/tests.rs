@@ -41,6 +41,11 @@ fn executing(millis: u32) -> Stages {
 
 /// Returns the timeline of these members, with `calls` among the 1,000 calls of m3.
 fn timeline(members: &[u64], rows: &[Row], calls: &[SlowCall]) -> Timeline {
+    timeline_with(0, members, rows, calls)
+}
+
+/// Like [`timeline`], with cores that may have missed a pause of this length.
+fn timeline_with(sleep_ms: u32, members: &[u64], rows: &[Row], calls: &[SlowCall]) -> Timeline {
     let mut timeline = Timeline::default();
     for &id in members {
         let zero_ms = id as i64 * 77_777;
@@ -55,6 +60,7 @@ fn timeline(members: &[u64], rows: &[Row], calls: &[SlowCall]) -> Timeline {
         for &(_, cause, peer, begin, end) in rows.iter().filter(|row| row.0 == id) {
             retained.add_stall(stall(cause, peer, span(zero_ms + begin, zero_ms + end)));
         }
+        retained.add_sleep(0, sleep_ms * 1_000);
         if id == 3 {
             for mut call in calls.iter().copied() {
                 call.end_us += zero_ms * 1_000;
@@ -137,9 +143,111 @@ fn does_not_guess() {
     let mut short_syncs: Vec<_> = (0..25).map(|at| (2, Disk, 0, 4 * at, 4 * at + 4)).collect();
     short_syncs.push((1, Commit, 2, 0, 100));
     check(1, &short_syncs, "the link between m2 and m1");
-    check_in(&[1, 3], Class::Write, 1, &short_syncs, "a response of 2");
+    check_in(&[1, 3], Class::Write, 1, &short_syncs, "a response of 2, for an unknown reason");
     check_in(&[1, 2, 3], Class::Local, 3, &[(1, Pause, 0, 0, 100)], UNKNOWN);
     check_in(&[2, 3], Class::Write, 1, &[(3, Election, 1, 0, 100)], "an election after the leader 1");
+}
+
+fn put_at(member: u64) -> Request {
+    Request {
+        member: Some(Id(member)),
+        shard: Some(0),
+        class: Class::Write,
+        span: span(0, 100),
+    }
+}
+
+/// Goal: a link gets the blame only if both ends were provably running, or if its quickest round trip is that long.
+#[test]
+fn link_needs_evidence() {
+    let cause = |timeline: &Timeline| {
+        timeline
+            .blame_at(&put_at(1), 50_000)
+            .map(|blame| blame.cause)
+    };
+    let commit = [(1, Commit, 2, 0, 100)];
+    assert_eq!(
+        cause(&timeline_with(45, &[1, 2, 3], &commit, &[])),
+        Some(Link)
+    );
+    assert_eq!(
+        cause(&timeline_with(55, &[1, 2, 3], &commit, &[])),
+        Some(Peer)
+    );
+    // Members of an older version record no sleeps.
+    for (round_trip_us, expected) in [(0, Peer), (45_000, Peer), (55_000, Link)] {
+        let mut timeline = Timeline::default();
+        let wait = Stall {
+            round_trip_us: round_trip_us.try_into().ok(),
+            ..stall(Commit, 2, span(0, 100))
+        };
+        for (id, stalls) in [(Id(1), vec![wait]), (Id(2), Vec::new())] {
+            let leaders = vec![Leadership {
+                at_us: 0,
+                shard: 0,
+                leader: Id(1),
+                voters: 3,
+            }];
+            let (since_us, now_us) = (-1_000_000, 1_000_000);
+            timeline.add(
+                Recording {
+                    id,
+                    since_us,
+                    now_us,
+                    leaders,
+                    stalls,
+                    ..Recording::default()
+                },
+                0,
+            );
+        }
+        assert_eq!(cause(&timeline), Some(expected));
+    }
+}
+
+/// Goal: the connection gets the blame only if its member was running, and no call of that time can have been the request.
+#[test]
+fn connection_needs_evidence() {
+    let is_blamed = |sleep_ms, members: &[u64], calls: &[SlowCall]| {
+        timeline_with(sleep_ms, members, &[], calls).blame_connection(&put_at(3))
+            == Some(Connection.at(Id(3)))
+    };
+    assert!(is_blamed(
+        0,
+        &[3],
+        &[call(5, 50, executing(30)), call(1, 500, executing(90))]
+    ));
+    assert!(!is_blamed(0, &[3], &[call(1, 50, executing(40))]));
+    assert!(!is_blamed(0, &[3], &[call(2, 500, executing(90))]));
+    assert!(!is_blamed(55, &[3], &[]));
+    assert!(!is_blamed(0, &[1, 2], &[]));
+}
+
+/// Goal: stolen time explains only long turns, and only as many as it is long.
+#[test]
+fn stolen_time_is_no_long_turn() {
+    let mut steal = StolenTime::default();
+    let mut after = |[first, second]: [u64; 2], stalls: &[(Cause, i64)]| {
+        let line = |name, ticks| format!("cpu{name} 9 9 9 9 9 9 9 {ticks} 0 0\n");
+        steal.advance(
+            &(line(" ", first + second)
+                + &line("0", first)
+                + &line("1", second)
+                + "intr 1 2 3 4 5 6 7 8\n"),
+        );
+        Vec::from_iter(stalls.iter().map(|&(cause, length_ms)| {
+            let mut stall = stall(cause, 0, span(0, length_ms));
+            steal.correct(&mut stall);
+            stall.cause
+        }))
+    };
+    assert_eq!(after([500, 700], &[(LongTurn, 50)]), [LongTurn]);
+    let stalls = [(Pause, 50), (LongTurn, 90), (LongTurn, 50), (LongTurn, 50)];
+    assert_eq!(
+        after([502, 704], &stalls),
+        [Pause, LongTurn, Steal, LongTurn]
+    );
+    assert_eq!(after([502, 704], &[(LongTurn, 3)]), [LongTurn]);
 }
 
 /// Goal: a follower's election counts for requests at the former leader only if it has replaced that leader.
@@ -222,12 +330,12 @@ fn other_shards() {
 fn lost_majority() {
     let short_waits = (0..16).map(|at| (1, Cpu, 0, at * 25 / 4 + 1, at * 25 / 4 + 5));
     let rows = Vec::from_iter(short_waits.chain([(1, Commit, 2, 0, 100)]));
-    check_in(&[1], Class::Write, 1, &rows, "a response of 2");
+    check_in(&[1], Class::Write, 1, &rows, "a response of 2, for an unknown reason");
     let paused = [(1, Election, 1, 0, 100), (2, Pause, 0, 0, 100), (3, Pause, 0, 0, 100)];
     check(1, &paused, "a pause of m2");
     check(1, &paused[..2], "an election after the leader m1");
     // The recording of m2 begins during the wait.
-    check(1, &[(1, Commit, 2, -1_500, 100)], "a response of m2");
+    check(1, &[(1, Commit, 2, -1_500, 100)], "a response of m2, for an unknown reason");
 }
 
 /// Goal: a follower's queue gets no blame while its leader may be down.
@@ -310,7 +418,9 @@ fn summarises() {
         .summary(0)
         .advice
         .expect("slow calls");
-    assert!(advice.starts_with("70 % of the slowest requests waited for a response of 1. Check"));
+    assert!(advice.starts_with(
+        "70 % of the slowest requests waited for a response of 1, for an unknown reason. Check"
+    ));
 }
 
 /// Goal: under a flood of stalls and calls, a member keeps ten minutes within its limits, with each long stall. A wait
@@ -376,6 +486,7 @@ fn any_numbers() {
             };
             let recording = Recording {
                 cores: 0,
+                sleeps_us: vec![any() as u32],
                 id: Id(id),
                 name: String::new(),
                 since_us: any(),

@@ -22,6 +22,8 @@ pub(crate) struct Member {
     pub(crate) stalls: BySecond<Stall>,
     pub(crate) calls: BySecond<SlowCall>,
     pub(crate) call_count: u64,
+    /// Each recorded second, with its [`Second::sleeps_us`](crate::Second::sleeps_us).
+    seconds: BySecond<(Span, Vec<u32>)>,
 }
 
 /// Items with a span.
@@ -63,11 +65,21 @@ impl Timeline {
                 member.calls.add(call, call.span(), recorded);
             }
         }
+        let mut begin_us = begin_us;
+        let mut add_second = |end_us: i64, sleeps_us| {
+            let span = Span {
+                begin_us: std::mem::replace(&mut begin_us, end_us),
+                end_us,
+            };
+            member.seconds.add((span, sleeps_us), span, recorded);
+        };
         for second in recording.seconds {
             if shifted(second.end_us) > known_us {
                 member.call_count = member.call_count.saturating_add(second.calls);
             }
+            add_second(shifted(second.end_us), second.sleeps_us);
         }
+        add_second(end_us, recording.sleeps_us);
     }
 
     /// Names a member, which may have no recording.
@@ -97,6 +109,36 @@ impl Member {
     pub(crate) fn is_on_core_of(&self, stall: &Stall, shard: u32) -> bool {
         let core = |shard: u32| shard.checked_rem(self.cores);
         stall.shard.is_some_and(|own| core(own) == core(shard))
+    }
+
+    /// Returns whether the core of `shard` has proved that no unnoticed pause took half of `length_us` within `span`.
+    pub(crate) fn was_alert(&self, shard: u32, span: Span, length_us: i64) -> bool {
+        let core = shard.checked_rem(self.cores).unwrap_or(0) as usize;
+        let sleeps = self.seconds.during(span).map(|(_, sleeps_us)| {
+            sleeps_us
+                .get(core)
+                .map_or(i64::MAX, |sleep| i64::from(*sleep))
+        });
+        sleeps
+            .max()
+            .is_some_and(|sleep_us| sleep_us <= length_us / 2)
+    }
+
+    /// Returns the length that no call within `span` has exceeded. Each call stands for similar ones of its second.
+    pub(crate) fn call_us_max(&self, span: Span) -> i64 {
+        let seconds = self
+            .seconds
+            .during(span)
+            .fold(span, |all, (second, _)| Span {
+                begin_us: all.begin_us.min(second.begin_us),
+                end_us: all.end_us.max(second.end_us),
+            });
+        let may_be_within = |call: &&SlowCall| {
+            call.span().overlaps(span)
+                || call.count > 1 && call.span().length_us() < 2 * span.length_us()
+        };
+        let calls = self.calls.during(seconds).filter(may_be_within);
+        calls.map(|call| call.span().length_us()).max().unwrap_or(0)
     }
 
     /// Returns the last leader of each shard that this member knew at that time.
@@ -132,6 +174,15 @@ impl<T> BySecond<T> {
                 .push((span, self.all.len()));
         }
         self.all.push(item);
+    }
+
+    /// Returns the items that overlap a span, some of them more than once.
+    fn during(&self, span: Span) -> impl Iterator<Item = &T> {
+        let near = self.places.range(span.begin_us / SECOND_US..);
+        near.take_while(move |(second, _)| **second <= span.end_us / SECOND_US)
+            .flat_map(|(_, places)| places)
+            .filter(move |(own, _)| own.overlaps(span))
+            .map(|(_, place)| &self.all[*place])
     }
 
     pub(crate) fn at(&self, at_us: i64) -> impl Iterator<Item = &T> {

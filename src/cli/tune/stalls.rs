@@ -8,7 +8,13 @@ use kontiki_stalls::{Cause, Class, Id, Incident, Request, Span};
 use crate::connect::stalls::Recordings;
 
 /// Causes that delay heartbeats or syncs. Jobs of several turns do not.
-const CAUSES: [Cause; 4] = [Cause::Pause, Cause::Cpu, Cause::LongTurn, Cause::Disk];
+const CAUSES: [Cause; 5] = [
+    Cause::Pause,
+    Cause::Cpu,
+    Cause::LongTurn,
+    Cause::Steal,
+    Cause::Disk,
+];
 
 /// Returns the stalls from the longest down, or `None` if no long delay decides the advice or recordings are missing.
 pub(super) fn limiting(

@@ -2,6 +2,8 @@
 //!
 //! Only reads the shard. The cost is per turn and event, and a batch of requests is one event.
 
+use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use kontiki_engine::base::{Index, Instant, MemberId, Term};
@@ -18,6 +20,10 @@ use crate::io::stalls::{self, Report, STALL_MIN};
 const PEER_WAIT_MIN: Duration = Duration::from_millis(10);
 /// Age from which a wait is reported at each tick, before its end.
 const OPEN_WAIT_MIN: Duration = Duration::from_millis(200);
+/// Time after which a round trip begins to be forgotten.
+const ROUND_TRIP_AGE: Duration = Duration::from_secs(30);
+/// Round trips of which the shortest says something about the link.
+const ROUND_TRIPS_MIN: u32 = 8;
 
 #[derive(Default)]
 pub(super) struct Waits {
@@ -25,6 +31,7 @@ pub(super) struct Waits {
     commit: Probe,
     /// The other voters, while this member leads.
     followers: Vec<(MemberId, Probe)>,
+    round_trips: RoundTrips,
     job: Option<(Job, Instant)>,
     /// Last leader that has served, with the number of membership changes.
     leadership: Option<(MemberId, u64)>,
@@ -55,6 +62,51 @@ impl Probe {
     }
 }
 
+/// Shortest round trip to each follower, in this period and in the one before.
+#[derive(Default)]
+struct RoundTrips {
+    since: Instant,
+    /// With the number of round trips.
+    periods: [BTreeMap<MemberId, (Duration, u32)>; 2],
+}
+
+impl RoundTrips {
+    fn add(&mut self, peer: MemberId, sent: Instant, now: Instant) {
+        if now.since(self.since) > ROUND_TRIP_AGE {
+            (self.periods, self.since) =
+                ([BTreeMap::new(), std::mem::take(&mut self.periods[0])], now);
+        }
+        let (shortest, count) = self.periods[0].entry(peer).or_insert((Duration::MAX, 0));
+        (*shortest, *count) = (now.since(sent).min(*shortest), count.saturating_add(1));
+    }
+
+    /// Reports a wait for a peer, if there was one and it was long.
+    #[inline]
+    fn report(
+        &self,
+        shard: &Shard,
+        cause: Cause,
+        peer: MemberId,
+        since: Option<Instant>,
+        now: Instant,
+    ) {
+        if let Some(stall) = long_wait(shard, cause, Some(peer), since, now) {
+            let known = || self.periods.iter().filter_map(|period| period.get(&peer));
+            let is_certain = known().any(|(_, count)| *count >= ROUND_TRIPS_MIN);
+            let shortest = known()
+                .map(|(shortest, _)| shortest.as_micros())
+                .min()
+                .filter(|_| is_certain);
+            let round_trip_us =
+                shortest.and_then(|micros| NonZeroU32::new(micros.try_into().ok()?));
+            stalls::report(Report::Stall(Stall {
+                round_trip_us,
+                ..stall
+            }));
+        }
+    }
+}
+
 impl Waits {
     /// Returns the member that an event is from, if the event may complete a commit.
     pub(super) fn before_event(
@@ -76,7 +128,9 @@ impl Waits {
                     && message.term == shard.raft().term()
                     && self.followers.iter().any(|(id, _)| id == from)
                 {
-                    report(shard, Cause::Peer, Some(*from), Some(response.sent), now);
+                    self.round_trips.add(*from, response.sent, now);
+                    self.round_trips
+                        .report(shard, Cause::Peer, *from, Some(response.sent), now);
                 }
                 // A follower may learn of a commit late, if none of its clients waits.
                 (!self.followers.is_empty()).then_some(*from)
@@ -89,7 +143,10 @@ impl Waits {
     pub(super) fn after_event(&mut self, from: Option<MemberId>, shard: &Shard, now: Instant) {
         let raft = shard.raft();
         let since = self.commit.follow(raft.commit(), raft.last_index(), now);
-        report(shard, Cause::Commit, from, from.and(since), now);
+        if let Some(from) = from {
+            self.round_trips
+                .report(shard, Cause::Commit, from, since, now);
+        }
     }
 
     pub(super) fn end_turn(&mut self, shard: &Shard, is_tick: bool, begin: Instant, end: Instant) {
@@ -105,13 +162,9 @@ impl Waits {
         }
         for (id, probe) in &mut self.followers {
             let matched = raft.progress(*id).map_or(last, |progress| progress.matched);
-            report(
-                shard,
-                Cause::Peer,
-                Some(*id),
-                probe.follow(matched, last, begin),
-                begin,
-            );
+            let since = probe.follow(matched, last, begin);
+            self.round_trips
+                .report(shard, Cause::Peer, *id, since, begin);
         }
         let job = shard.unfinished_job();
         if job != self.job.map(|(job, _)| job)
@@ -222,17 +275,27 @@ fn report(
     since: Option<Instant>,
     now: Instant,
 ) {
+    if let Some(stall) = long_wait(shard, cause, peer, since, now) {
+        stalls::report(Report::Stall(stall));
+    }
+}
+
+#[inline]
+fn long_wait(
+    shard: &Shard,
+    cause: Cause,
+    peer: Option<MemberId>,
+    since: Option<Instant>,
+    now: Instant,
+) -> Option<Stall> {
     let length_min = match cause {
         Cause::Peer => PEER_WAIT_MIN,
         _ => STALL_MIN,
     };
-    if let Some(since) = since
-        && now >= since + length_min
-    {
-        stalls::report(Report::Stall(Stall {
-            shard: Some(shard.id().0),
-            peer: peer.map(|peer| Id(peer.0)),
-            ..stalls::between(cause, since, now)
-        }));
-    }
+    let since = since.filter(|since| now >= *since + length_min)?;
+    Some(Stall {
+        shard: Some(shard.id().0),
+        peer: peer.map(|peer| Id(peer.0)),
+        ..stalls::between(cause, since, now)
+    })
 }

@@ -2,6 +2,7 @@
 //!
 //! A sleeping core cannot tell a pause from a lack of requests, unless it oversleeps a timer. So a busy core limits each
 //! sleep to twice its recent sleeps. Under steady load that timer never fires. When the load ends, it fires a few times.
+//! A sleep that I/O has ended may still hide a pause, so readers get the longest one.
 //! The kernel's account of the thread then tells a pause from a wait for a CPU, and both from long work.
 
 use std::fs::File;
@@ -31,6 +32,8 @@ const ACCOUNT_SLICES: u32 = 64;
 pub(super) trait Thread {
     fn account(&mut self) -> Account;
     fn report(&mut self, stall: Stall);
+    /// Notes a sleep that may hide a pause.
+    fn note_sleep(&mut self, length: u64);
 }
 
 /// The calling thread.
@@ -59,6 +62,10 @@ impl Thread for CoreThread {
     fn report(&mut self, stall: Stall) {
         let shard = self.stats.shard.get().map(|shard| shard.0);
         stalls::report(Report::Stall(Stall { shard, ..stall }));
+    }
+
+    fn note_sleep(&mut self, length: u64) {
+        self.stats.note_sleep(length);
     }
 }
 
@@ -119,9 +126,20 @@ impl<T: Thread> Pauses<T> {
         }
     }
 
-    pub(super) fn end_sleep(&mut self, begin: Instant, deadline: Option<Instant>, now: Instant) {
+    /// Without `has_events`, nothing has waited for the core during the sleep.
+    pub(super) fn end_sleep(
+        &mut self,
+        begin: Instant,
+        deadline: Option<Instant>,
+        now: Instant,
+        has_events: impl FnOnce() -> bool,
+    ) {
         self.awake_since = now;
         let (length, late) = (nanos(begin, now), nanos(deadline.unwrap_or(now), now));
+        if length >= STALL && has_events() {
+            let reported = if late < STALL { 0 } else { 2 * late };
+            self.thread.note_sleep(length.saturating_sub(reported));
+        }
         if late < STALL {
             let shrunk = self.sleep_peak - self.sleep_peak / 64;
             self.sleep_peak = length.clamp(shrunk, LIMIT_MAX);
@@ -175,6 +193,7 @@ mod tests {
         readings: u64,
         timer_wakes: u64,
         stalls: Vec<(Cause, u32)>,
+        longest_sleep: u64,
     }
 
     impl Thread for Fake {
@@ -185,6 +204,10 @@ mod tests {
 
         fn report(&mut self, stall: Stall) {
             self.stalls.push((stall.cause, stall.longest_us / 1_000));
+        }
+
+        fn note_sleep(&mut self, length: u64) {
+            self.longest_sleep = self.longest_sleep.max(length);
         }
     }
 
@@ -215,7 +238,8 @@ mod tests {
             let begin = self.thread.now;
             let deadline = self.begin_sleep(begin, None);
             self.thread.now = end(deadline);
-            self.end_sleep(begin, deadline, self.thread.now);
+            let now = self.thread.now;
+            self.end_sleep(begin, deadline, now, || deadline != Some(now));
         }
 
         fn idle(&mut self, length: u64) {
@@ -239,6 +263,26 @@ mod tests {
             assert!(core.thread.timer_wakes <= 5);
             assert_eq!(core.thread.stalls, []);
         }
+    }
+
+    /// Goal: the part of a pause that is not reported counts as a sleep. Timers that fire on time prove the rest.
+    #[test]
+    fn unnoticed_pauses_count_as_sleeps() {
+        for length in (5..100).map(|millis| millis * MS) {
+            let mut core = Pauses::serving(16 * MS);
+            let end = Instant(core.thread.now.0 + length);
+            core.thread.longest_sleep = 0;
+            core.sleep(|_| end + Duration::from_nanos(1));
+            let reported = core
+                .thread
+                .stalls
+                .first()
+                .map_or(0, |stall| u64::from(stall.1) * MS);
+            assert!(reported + core.thread.longest_sleep + MS >= length);
+        }
+        let mut core = Pauses::serving(MS);
+        core.idle(40 * MS);
+        assert!(core.thread.longest_sleep <= 20 * MS);
     }
 
     /// Goal: pauses, waits for a CPU, long turns and saturation are told apart, asleep and awake.

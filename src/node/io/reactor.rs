@@ -168,6 +168,11 @@ impl Installed {
         });
     }
 
+    /// Returns whether the last wait has collected events.
+    pub(super) fn has_events(&self) -> bool {
+        with(|reactor| !reactor.events.is_empty())
+    }
+
     /// Wakes the tasks of the collected events, and of the timers that are due at `now`.
     pub(super) fn dispatch(&mut self, now: Instant) {
         with(|reactor| reactor.take_wakers(now, &mut self.woken));

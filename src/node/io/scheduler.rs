@@ -372,7 +372,7 @@ impl Waiter {
         let now = self.clock.now();
         stats.end_idle(now);
         if let Some(pauses) = &mut self.pauses {
-            pauses.end_sleep(began, deadline, now);
+            pauses.end_sleep(began, deadline, now, || self.reactor.has_events());
         }
         // A late timer shows that the core had no CPU.
         stats.note_progress(deadline.map_or(Duration::ZERO, |deadline| now.since(deadline)));

@@ -23,6 +23,8 @@ pub struct CoreStats {
     own: CachePadded<OwnCounters>,
     /// Longest freeze that the watchdog has not taken yet, in nanoseconds.
     untaken_freeze: AtomicU64,
+    /// Longest sleep that may hide a pause, until the recording takes it, in nanoseconds.
+    untaken_sleep: AtomicU64,
     /// Work in progress of the core's shards.
     pub activity: Activity,
     /// First shard on this core, once it runs.
@@ -101,6 +103,15 @@ impl CoreStats {
             longest_turn: Duration::from_nanos(own.longest_turn_nanos.load(Ordering::Relaxed)),
             freezes: own.freezes.load(Ordering::Relaxed),
         }
+    }
+
+    pub(super) fn note_sleep(&self, nanos: u64) {
+        self.untaken_sleep.fetch_max(nanos, Ordering::Relaxed);
+    }
+
+    /// Returns the longest sleep since the last call that may hide a pause.
+    pub(crate) fn take_sleep(&self) -> Duration {
+        Duration::from_nanos(self.untaken_sleep.swap(0, Ordering::Relaxed))
     }
 
     /// Stores the thread of the core.

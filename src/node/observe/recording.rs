@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kontiki_engine::base::MemberId;
-use kontiki_stalls::{Id, Recording, Retained, Second, Timeline};
+use kontiki_stalls::{Id, Recording, Retained, Second, StolenTime, Timeline};
 
 use super::metrics::Metrics;
 use super::notes::RareLog;
@@ -29,6 +29,7 @@ struct Kept {
     id: Id,
     name: String,
     retained: Retained,
+    stolen: StolenTime,
 }
 
 impl Metrics {
@@ -40,6 +41,7 @@ impl Metrics {
             id: Id(id.0),
             name: name.to_owned(),
             retained: Retained::new(stalls::micros(clock.now())),
+            stolen: StolenTime::default(),
         };
         let thread = spawn_background("recording", move || {
             let mut sampler = Sampler::new(&metrics, clock.now());
@@ -89,17 +91,25 @@ impl Metrics {
 
     fn collect(&self) -> MutexGuard<'_, Kept> {
         let mut kept = self.kept();
-        for report in stalls::take() {
+        let reports = Vec::from_iter(stalls::take());
+        kept.stolen
+            .advance(&std::fs::read_to_string("/proc/stat").unwrap_or_default());
+        for report in reports {
             match report {
-                Report::Stall(stall) => kept.retained.add_stall(stall),
+                Report::Stall(mut stall) => {
+                    kept.stolen.correct(&mut stall);
+                    kept.retained.add_stall(stall);
+                }
                 Report::Leadership(change) => kept.retained.add_leadership(change),
             }
         }
-        for call in self
-            .cores()
-            .flat_map(|(core, _)| core.latencies.take_slowest())
-        {
-            kept.retained.add_call(call);
+        for (number, (core, stats)) in self.cores().enumerate() {
+            for call in core.latencies.take_slowest() {
+                kept.retained.add_call(call);
+            }
+            let sleep_us = stats.take_sleep().as_micros().try_into();
+            kept.retained
+                .add_sleep(number, sleep_us.unwrap_or(u32::MAX));
         }
         kept
     }

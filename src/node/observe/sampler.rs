@@ -51,6 +51,7 @@ impl Sampler {
         let syncs = after.syncs - before.syncs;
         let idle = before.idle_nanos.iter().zip(&after.idle_nanos);
         Second {
+            sleeps_us: Vec::new(),
             end_us: stalls::micros(now),
             time_ms: wall.as_millis() as u64,
             calls: self.durations.iter().map(Histogram::len).sum(),

@@ -6,9 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"net"
 	"os/exec"
 	"runtime"
 	"slices"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -37,6 +39,13 @@ type fault struct {
 var faults = []fault{
 	{"paused leader", false, func(c *cluster, length time.Duration) []blame { return c.pause(c.leader, length) }},
 	{"paused follower", false, func(c *cluster, length time.Duration) []blame { return c.pause(1-c.leader, length) }},
+	{"short pause", false, func(c *cluster, length time.Duration) []blame { return c.pause(c.random.IntN(2), length/4) }},
+	{"slow link of the client", false, func(c *cluster, length time.Duration) []blame {
+		number := c.random.IntN(2)
+		c.clientLinks[number].Lock()
+		hold(length, c.clientLinks[number].Unlock)
+		return at("connection", number)
+	}},
 	{"paused generator", false, func(c *cluster, length time.Duration) []blame {
 		hold(length, stop(c.generator.Process.Pid))
 		return []blame{{Cause: "pause"}}
@@ -66,12 +75,14 @@ type cluster struct {
 	disks     []*member.Disk
 	links     *member.Links
 	generator *exec.Cmd
+	// clientLinks hold the bytes between the generator and a member while they are locked.
+	clientLinks [spare]sync.RWMutex
 	// leader is the member that leads at the start of a fault.
 	leader    int
 	deletions int
 }
 
-// start starts three members, and creates the keys of all large deletions.
+// start starts three members.
 func start(t *testing.T, random *rand.Rand) *cluster {
 	c := &cluster{t: t, random: random, links: member.NewLinks(t, 3)}
 	c.members = member.ClusterOf(t, member.Subject(t), 3, member.Options{
@@ -86,14 +97,41 @@ func start(t *testing.T, random *rand.Rand) *cluster {
 		c.ids = append(c.ids, c.status(number).Header.MemberId)
 	}
 	c.seat()
+	return c
+}
+
+// fill creates the keys of all large deletions.
+func (c *cluster) fill() {
 	var puts []clientv3.Op
 	for key := range rounds * deletedKeys {
 		if puts = append(puts, clientv3.OpPut(fmt.Sprint(key/deletedKeys, "/", key), "")); len(puts) == batchKeys {
-			member.Must(c.clients[c.leader].Txn(t.Context()).Then(puts...).Commit())
+			member.Must(c.clients[c.leader].Txn(c.t.Context()).Then(puts...).Commit())
 			puts = nil
 		}
 	}
-	return c
+}
+
+// proxy returns an address that leads to a member over its client link.
+func (c *cluster) proxy(number int) string {
+	listener := member.Must(net.Listen("tcp", "127.0.0.1:0"))
+	c.t.Cleanup(func() { _ = listener.Close() })
+	forward := func(from, to net.Conn) {
+		defer to.Close()
+		buffer := make([]byte, 64<<10)
+		for size, err := from.Read(buffer); err == nil; size, err = from.Read(buffer) {
+			c.clientLinks[number].RLock()
+			_, _ = to.Write(buffer[:size])
+			c.clientLinks[number].RUnlock()
+		}
+	}
+	go func() {
+		for client, err := listener.Accept(); err == nil; client, err = listener.Accept() {
+			server := member.Must(net.Dial("tcp", c.members[number].Address))
+			go forward(client, server)
+			go forward(server, client)
+		}
+	}()
+	return listener.Addr().String()
 }
 
 func (c *cluster) status(number int) *clientv3.StatusResponse {

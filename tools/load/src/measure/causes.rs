@@ -164,10 +164,23 @@ impl Evidence {
             },
             span: span(&(timed.due_ns..timed.end_ns)),
         };
+        let sent = Request {
+            span: span(&(timed.sent_ns..timed.end_ns)),
+            ..request
+        };
+        let is_recorded = matches!(
+            timed.kind,
+            Kind::Put | Kind::Get | Kind::Range | Kind::Txn | Kind::Delete
+        );
+        let connection = self
+            .timeline
+            .blame_connection(&sent)
+            .filter(|_| is_recorded);
         dominant(request.span, |at_us| {
             let at_member = || self.timeline.blame_at(&request, at_us).map(Origin::Member);
             let Some(stall) = self.own_stall(timed.thread, at_us as u64 * 1_000) else {
-                return at_member();
+                let connection = connection.filter(|_| sent.span.contains(at_us));
+                return at_member().or(connection.map(Origin::Member));
             };
             let own = Some(Origin::Generator(stall.cause));
             // Any other stall of the generator has passed while the request waited for the members anyway.
