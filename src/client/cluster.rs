@@ -425,8 +425,9 @@ impl Client {
         }
     }
 
-    /// Makes the first connection of a patient client, before the time of its call begins.
-    fn connect_patiently(&mut self) -> Result<(), ClientError> {
+    /// Makes the first connection of a patient client, before the time of its call begins. A command that catches signals
+    /// must call it before that.
+    pub fn connect_patiently(&mut self) -> Result<(), ClientError> {
         match std::mem::take(&mut self.settings.is_patient) {
             true => self.connect_any(self.deadline(), true),
             false => Ok(()),

@@ -1,5 +1,6 @@
 //! New connections of a client: to one endpoint, or to the first of several that responds.
 
+use std::io;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
@@ -8,9 +9,6 @@ use kontiki_engine::base::url::Url;
 
 use crate::dial::ATTEMPT_DELAY;
 use crate::{Channel, ChannelSettings, ClientError, NEVER, TICK, addresses, identity, now};
-
-/// Duration from which a failed attempt counts as silence. A refusal takes one round trip.
-const SILENCE: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
 pub(crate) struct Dialer {
@@ -29,15 +27,15 @@ impl Dialer {
             let mut channel = Channel::connect(url, addresses, &self.settings, due)?;
             if let Some(expected) = self.cluster {
                 let found = identity::read(&mut channel, self.is_local, due)?;
-                identity::check(found, expected).map_err(std::io::Error::from)?;
+                identity::check(found, expected).map_err(io::Error::from)?;
             }
             let address = channel.address();
             Ok((channel, address))
         })
     }
 
-    /// Returns the connection that succeeds first, with the index of its URL. Tries the URLs in their order, each beside
-    /// the silent ones before it, and again after each failure.
+    /// Returns the connection that succeeds first, with the index of its URL. Tries the URLs in their order, each in
+    /// parallel with the silent ones before it, and again after each failure.
     ///
     /// With `patience`, each silent attempt moves the deadline to that long after its end.
     pub(crate) fn connect_any(
@@ -65,7 +63,7 @@ impl Dialer {
                     let due = patience.map_or(due, |_| NEVER);
                     std::thread::Builder::new().spawn(move || {
                         // If another attempt has won, this closes the connection.
-                        let _sent = sender.send((index, begun, dialer.connect(&url, due)));
+                        let _sent = sender.send((index, dialer.connect(&url, due)));
                     })?;
                 }
             }
@@ -79,10 +77,11 @@ impl Dialer {
                 false => return Err(ClientError::Late),
             };
             match outcomes.recv_timeout(next.since(begun)) {
-                Ok((index, _, Ok(channel))) => return Ok((index, channel)),
-                Ok((index, begun, Err(error))) => {
+                Ok((index, Ok(channel))) => return Ok((index, channel)),
+                Ok((index, Err(error))) => {
+                    let is_silent = matches!(&error, ClientError::Late)
+                        || matches!(&error, ClientError::Io(error) if error.kind() == io::ErrorKind::TimedOut);
                     report(index, error);
-                    let is_silent = now().since(begun) >= SILENCE.min(self.attempt_time);
                     if let Some(patience) = patience.filter(|_| is_silent) {
                         due = now() + patience;
                     }

@@ -16,7 +16,7 @@ const ENDPOINT_DEFAULT: &str = "127.0.0.1:2379";
 #[derive(clap::Args, Clone, Debug, Default)]
 #[group(skip)]
 pub struct ClusterFlags {
-    /// Members to call: host:port, or URLs; 127.0.0.1:2379 by default
+    /// Members to call: host:port, or URLs with http or https, for kontiki also unix or unixs; 127.0.0.1:2379 by default
     #[arg(long, global = true, value_delimiter = ',')]
     pub endpoints: Vec<String>,
     /// File with the CAs of the members, instead of those of the system
@@ -35,7 +35,7 @@ pub struct ClusterFlags {
     /// Do not verify the members' certificates
     #[arg(long, global = true)]
     pub insecure_skip_tls_verify: bool,
-    /// User, or user:password
+    /// User, or user:password; kontiki prompts for a missing password
     #[arg(long = "user", global = true, value_name = "USER")]
     pub login: Option<String>,
     /// Password of the user

@@ -110,10 +110,10 @@ struct SourceFlags {
 impl SourceFlags {
     /// Returns a client of the source, unless `--from` is missing. Gives `target` the source's login in any case.
     fn client(&self, flags: &Flags, target: &mut Client) -> Outcome<Option<Client>> {
-        if let Some(both) = self
-            .from
+        let ours = listed(&flags.cluster.endpoints);
+        if let Some(both) = listed(&self.from)
             .iter()
-            .find(|from| listed(&flags.cluster.endpoints).contains(from))
+            .find(|from| !self.from.is_empty() && ours.contains(from))
         {
             return Err(Failure::arguments(format!(
                 "{both} is in both --from and --endpoints: --endpoints names the new cluster"

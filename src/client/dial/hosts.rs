@@ -47,9 +47,25 @@ pub(crate) fn no_address() -> io::Error {
 
 /// Returns the error for a lookup that has missed its caller's deadline.
 pub fn timed_out(host: &str) -> io::Error {
-    io::Error::other(format!(
-        "the lookup of {host} timed out: check the name servers"
-    ))
+    io::Error::new(
+        io::ErrorKind::TimedOut,
+        format!("the lookup of {host} timed out: check the name servers"),
+    )
+}
+
+/// Returns whether an error of [`look_up`] says that the name has no address, and not that the lookup failed. This is
+/// reliable only for absolute names: glibc hides the failure in one search domain behind the result of another query.
+#[must_use]
+pub fn is_unknown_name(error: &io::Error) -> bool {
+    // The standard library keeps only the text of `EAI_NONAME` and `EAI_NODATA`. These are glibc's and musl's.
+    let texts = [
+        "Name or service not known",
+        "No address associated with hostname",
+        "Name does not resolve",
+        "Name has no usable address",
+    ];
+    let text = error.to_string();
+    texts.iter().any(|known| text.ends_with(known))
 }
 
 /// The system still chooses between the file and DNS, and orders its addresses. If it has used the file, the addresses of

@@ -4,6 +4,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 pub use kontiki_client::dial::dns::{Targets, is_refusal, look_up_srv};
+pub(crate) use kontiki_client::dial::hosts::is_unknown_name;
 use kontiki_client::dial::resolv_conf::ResolvConf;
 
 use super::background::run_background;
@@ -29,19 +30,4 @@ pub(crate) async fn find_absolute(name: String) -> io::Result<()> {
 /// Returns the domains that complete a short name.
 pub(crate) async fn search_domains() -> io::Result<Vec<String>> {
     run_background("resolver", || ResolvConf::read().search).await
-}
-
-/// Returns whether an error of [`resolve`] says that the name has no address, and not that the lookup failed. This is
-/// reliable only for absolute names: glibc hides the failure in one search domain behind the result of another query.
-#[must_use]
-pub(crate) fn is_unknown_name(error: &io::Error) -> bool {
-    // The standard library keeps only the text of `EAI_NONAME` and `EAI_NODATA`. These are glibc's and musl's.
-    let texts = [
-        "Name or service not known",
-        "No address associated with hostname",
-        "Name does not resolve",
-        "Name has no usable address",
-    ];
-    let text = error.to_string();
-    texts.iter().any(|known| text.ends_with(known))
 }

@@ -11,6 +11,7 @@ use crate::wire::{Access, Endpoint, HTTP2};
 
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Connection, also as variables such as ETCDCTL_ENDPOINTS")]
+#[command(mut_arg("endpoints", |flag| flag.value_parser(endpoint)))]
 pub(crate) struct ConnectFlags {
     // Without the variables: those of a shell must not turn local trials into trials of a running cluster.
     #[command(flatten)]
@@ -43,8 +44,8 @@ impl ConnectFlags {
             .files()
             .map_err(|_: FlagError| "--cert and --key must be given together")?;
         let parse = |text: &String| {
-            Endpoint::parse_endpoint(text.trim_end_matches('/'), flags.prefers_tls())
-                .map_err(|_| format!("{text:?} is not an endpoint such as http://127.0.0.1:2379"))
+            parse(text, flags.prefers_tls())
+                .map_err(|error| format!("{}_ENDPOINTS: {error}", self.variables))
         };
         let endpoints: Vec<_> = flags
             .members()?
@@ -96,10 +97,24 @@ impl ConnectFlags {
             flags.password = flags.password.or(text("PASSWORD")?);
         }
         flags.login = flags.login.or(text("USER")?);
-        let login =
-            flags.login(|| Err(format!("the user has no password; set {prefix}_PASSWORD")))?;
+        let missing = || format!("the user has no password; set {prefix}_PASSWORD");
+        let login = flags.login(|| Err(missing()))?;
+        if login.is_none() && flags.login.iter().any(|user| !user.is_empty()) {
+            return Err(missing());
+        }
         Ok((flags, login))
     }
+}
+
+/// Checks an endpoint, but keeps its text, because a missing scheme depends on other flags. Unlike etcdctl, rejects a URL
+/// with a password, which would reach the results.
+pub(crate) fn endpoint(text: &str) -> Result<String, String> {
+    parse(text, false).map(|_| text.to_owned())
+}
+
+fn parse(text: &str, prefers_tls: bool) -> Result<Endpoint, String> {
+    Endpoint::parse_endpoint(text.trim().trim_end_matches('/'), prefers_tls)
+        .map_err(|_| format!("{text:?} is not an endpoint such as http://127.0.0.1:2379"))
 }
 
 /// Returns the command line of this process for a result, which must not contain a password.

@@ -73,6 +73,8 @@ impl Elect {
                 session.hold(&own, out)
             });
         }
+        // The retries never end, and look at signals.
+        client.settings.is_patient = false;
         let interrupt = Interrupt::catch()?;
         let mut shown = pb::RangeResponse::default();
         Retry::every(TICK).run(Failure::is_transient, || {
@@ -124,6 +126,7 @@ struct Session {
 impl Session {
     /// Runs `work` with a new lease. Revokes the lease afterwards, which deletes its key.
     fn run(mut client: Client, ttl: i64, work: impl FnOnce(&mut Session) -> Outcome) -> Outcome {
+        client.connect_patiently()?;
         let interrupt = Interrupt::catch()?;
         let lease = client.call(&pb::LeaseGrantRequest { ttl, id: 0 })?.id;
         let renewer = client.fork();

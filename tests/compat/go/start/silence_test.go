@@ -69,6 +69,22 @@ func TestCommandsOutlastSilence(t *testing.T) {
 	list := []string{m.Kind.Binary, "ctl", "user", "list", "--endpoints"}
 	checkFails(t, "deadline exceeded", slices.Concat(list, []string{member.FreeAddress(t)}))
 	checkFails(t, "deadline exceeded", slices.Concat(list, []string{silentFor(t, m, time.Hour), "--command-timeout=1s"}))
+	checkFails(t, "deadline exceeded", slices.Concat(list, []string{strings.Replace(member.FreeAddress(t), "127.0.0.1", "db.site.test", 1)}))
+}
+
+// Goal: a signal ends a command that waits for a silent endpoint.
+func TestSignalDuringSilence(t *testing.T) {
+	for _, words := range [][]string{{"lock", "name"}, {"elect", "name", "value"}, {"elect", "--listen", "name"}} {
+		listener := member.Must(net.Listen("tcp", "127.0.0.1:0"))
+		defer listener.Close()
+		command := run(t, slices.Concat([]string{member.Subject(t).Binary, "ctl", "--endpoints", listener.Addr().String()}, words))
+		member.Must(0, command.Start())
+		defer member.Must(listener.Accept()).Close()
+		member.Must(0, command.Process.Signal(os.Interrupt))
+		if err := command.Wait(); err != nil && strings.Contains(err.Error(), "killed") {
+			t.Errorf("%v has ignored the signal", words)
+		}
+	}
 }
 
 // Goal: silent endpoints do not use up the time of a command.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::connect::ConnectFlags;
+use crate::connect::{ConnectFlags, endpoint};
 use crate::flags::Failure;
 use crate::progress::Progress;
 use crate::report::Unit;
@@ -21,7 +21,7 @@ pub(super) struct Against {
     /// Compares the cluster with a second one, in alternating runs. Its credentials are the variables AGAINST_CACERT,
     /// AGAINST_CERT, AGAINST_KEY, AGAINST_USER and AGAINST_PASSWORD.
     #[arg(long, value_name = "ENDPOINTS", value_delimiter = ',',
-        conflicts_with_all = ["ramp", "record", "baseline", "server_pids"])]
+        conflicts_with_all = ["ramp", "record", "baseline", "server_pids"], value_parser = endpoint)]
     against: Vec<String>,
     /// Pairs of runs at each rate.
     #[arg(long, requires = "against", default_value_t = 6, value_parser = clap::value_parser!(u32).range(1..=100))]

@@ -14,8 +14,9 @@ use rustls::ClientConfig;
 
 use super::{Endpoint, MESSAGE_BYTES_MAX, Method, Metrics};
 
-/// Time limit of a page.
-const PAGE_TIME_MAX: Duration = Duration::from_secs(3);
+/// Time limits of the metrics, which are read each second, and of larger pages.
+const METRICS_TIME_MAX: Duration = Duration::from_secs(3);
+const PAGE_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// TLS configuration and login. The default has neither. Clones share the token.
 #[derive(Clone, Default)]
@@ -74,12 +75,17 @@ impl Access {
 
     /// Returns the body of a page, if the endpoint serves it.
     pub(crate) fn page(&self, endpoint: &Endpoint, path: &str) -> Option<String> {
-        let page = self.with_client(endpoint, PAGE_TIME_MAX, |client| client.page(path));
+        self.page_within(endpoint, path, PAGE_TIME_MAX)
+    }
+
+    fn page_within(&self, endpoint: &Endpoint, path: &str, time_max: Duration) -> Option<String> {
+        let page = self.with_client(endpoint, time_max, |client| client.page(path));
         page.ok().filter(|page| page.0 == 200).map(|page| page.1)
     }
 
     pub(crate) fn metrics(&self, endpoint: &Endpoint) -> Option<Metrics> {
-        self.page(endpoint, "/metrics").map(Metrics)
+        self.page_within(endpoint, "/metrics", METRICS_TIME_MAX)
+            .map(Metrics)
     }
 
     /// Runs `work` with the shared token, and keeps the one that it gets. `time_max` excludes the lookup of the name.
