@@ -83,8 +83,8 @@ impl Timeline {
         let is_outside = span.length_us() >= LINK_US_MIN
             && self.covers(id, span.begin_us)
             && self.covers(id, span.end_us)
-            && member.was_alert(request.shard.unwrap_or(0), span, span.length_us())
-            && member.call_us_max(span) <= span.length_us() / 3;
+            && member.missed_us_max(request.shard.unwrap_or(0), span)? + member.call_us_max(span)
+                <= span.length_us() / 2;
         is_outside.then(|| Cause::Connection.at(id))
     }
 
@@ -365,7 +365,7 @@ impl<'a> Moment<'a> {
             .or(Some(Cause::Peer.at(peer)))
     }
 
-    /// Returns whether even the quickest round trip explains a wait, or both ends have proved that they did not pause.
+    /// Returns whether even the quickest round trip explains a wait, or both ends have provably run for half of it.
     fn is_link_slow(&self, ends: [Id; 2], shard: u32, wait: &Stall) -> bool {
         let length_us = i64::from(wait.longest_us);
         let around = Span {
@@ -373,13 +373,23 @@ impl<'a> Moment<'a> {
             end_us: wait.span.end_us.min(self.at_us + length_us),
         };
         // A member that has started during the wait had to recover first.
-        let was_alert = |id: &Id| {
-            self.timeline.covers(*id, self.at_us - length_us)
-                && self.timeline.members[id].was_alert(shard, around, length_us)
+        let missed_us = |id: &Id| {
+            let member = self
+                .timeline
+                .members
+                .get(id)
+                .filter(|_| self.timeline.covers(*id, self.at_us - length_us))?;
+            member.missed_us_max(shard, around)
+        };
+        let is_proven = || {
+            ends.iter()
+                .map(missed_us)
+                .sum::<Option<i64>>()
+                .is_some_and(|sum| sum <= length_us / 2)
         };
         wait.round_trip_us
             .is_some_and(|round_trip| round_trip.get() >= wait.longest_us / 2)
-            || length_us >= LINK_US_MIN && ends.iter().all(was_alert)
+            || length_us >= LINK_US_MIN && is_proven()
     }
 
     /// A pause counts for the whole member, because an idle core does not notice it.

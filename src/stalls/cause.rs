@@ -12,7 +12,7 @@ pub enum Cause {
     Cpu,
     /// A core ran without polling for I/O.
     LongTurn,
-    /// The same, while the hypervisor took as much time from a CPU. Some kernels count that time as work.
+    /// The same, while the hypervisor took half as much time from a CPU. Some kernels count that time as work.
     Steal,
     /// A core was never idle.
     Busy,
@@ -100,7 +100,7 @@ impl Cause {
             Cause::Pause => "Look for a paused virtual machine, a stopped process, or swapping.",
             Cause::Cpu => "Give the member CPUs of its own, or raise the CPU limit of its container.",
             Cause::LongTurn => "Look for very large requests with `kontiki ctl top`, and for a lack of memory.",
-            Cause::Steal => "Check the steal time of its virtual machine, and give it dedicated CPUs.",
+            Cause::Steal => "Check its steal time, and look for very large requests with `kontiki ctl top`.",
             Cause::Busy | Cause::Queue => "Lower the load, or find its source with `kontiki ctl top`.",
             Cause::Checkpoint => "Leave the shard's core more idle time, or take fewer snapshots.",
             Cause::Compaction => "Compact more often, in smaller steps.",

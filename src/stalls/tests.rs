@@ -167,11 +167,11 @@ fn link_needs_evidence() {
     };
     let commit = [(1, Commit, 2, 0, 100)];
     assert_eq!(
-        cause(&timeline_with(45, &[1, 2, 3], &commit, &[])),
+        cause(&timeline_with(24, &[1, 2, 3], &commit, &[])),
         Some(Link)
     );
     assert_eq!(
-        cause(&timeline_with(55, &[1, 2, 3], &commit, &[])),
+        cause(&timeline_with(26, &[1, 2, 3], &commit, &[])),
         Some(Peer)
     );
     // Members of an older version record no sleeps.
@@ -217,7 +217,7 @@ fn connection_needs_evidence() {
         &[3],
         &[call(5, 50, executing(30)), call(1, 500, executing(90))]
     ));
-    assert!(!is_blamed(0, &[3], &[call(1, 50, executing(40))]));
+    assert!(!is_blamed(15, &[3], &[call(1, 50, executing(40))]));
     assert!(!is_blamed(0, &[3], &[call(2, 500, executing(90))]));
     assert!(!is_blamed(55, &[3], &[]));
     assert!(!is_blamed(0, &[1, 2], &[]));

@@ -111,17 +111,15 @@ impl Member {
         stall.shard.is_some_and(|own| core(own) == core(shard))
     }
 
-    /// Returns whether the core of `shard` has proved that no unnoticed pause took half of `length_us` within `span`.
-    pub(crate) fn was_alert(&self, shard: u32, span: Span, length_us: i64) -> bool {
+    /// Returns the longest pause within `span` that the core of `shard` may have missed; `None` if that is not recorded.
+    pub(crate) fn missed_us_max(&self, shard: u32, span: Span) -> Option<i64> {
         let core = shard.checked_rem(self.cores).unwrap_or(0) as usize;
-        let sleeps = self.seconds.during(span).map(|(_, sleeps_us)| {
-            sleeps_us
-                .get(core)
-                .map_or(i64::MAX, |sleep| i64::from(*sleep))
-        });
-        sleeps
-            .max()
-            .is_some_and(|sleep_us| sleep_us <= length_us / 2)
+        let mut sleeps = self
+            .seconds
+            .during(span)
+            .map(|(_, sleeps_us)| sleeps_us.get(core).map(|sleep| i64::from(*sleep)));
+        let first = sleeps.next()??;
+        sleeps.try_fold(first, |longest, sleep| Some(longest.max(sleep?)))
     }
 
     /// Returns the length that no call within `span` has exceeded. Each call stands for similar ones of its second.
