@@ -10,6 +10,7 @@ import (
 )
 
 // TestSystemd: a member of the package, and then a deployed member, return with their data after a reboot and after a reset.
+// The deployed one also starts when its disk is mounted late.
 func TestSystemd(t *testing.T) {
 	system := host(t, tools+"fetch-guest", "system")
 	deb := host(t, tools+"deploy/make-deb", member.Subject(t).Binary, t.TempDir())
@@ -26,7 +27,7 @@ func TestSystemd(t *testing.T) {
 					t.Log(g.run(t, "journalctl --lines 40 --output cat"))
 				}
 			})
-			restart := func(command string) {
+			reboot := func(command string) {
 				t.Helper()
 				const bootID = "cat /proc/sys/kernel/random/boot_id"
 				before := g.run(t, bootID)
@@ -35,6 +36,10 @@ func TestSystemd(t *testing.T) {
 				if g.run(t, bootID) == before {
 					t.Fatal("the guest has not rebooted")
 				}
+			}
+			restart := func(command string) {
+				t.Helper()
+				reboot(command)
 				g.await(t, "systemctl is-active kontiki")
 			}
 			g.await(t, "systemctl is-active dev-nvme0n1.device")
@@ -63,6 +68,12 @@ func TestSystemd(t *testing.T) {
 				restart(command)
 				g.await(t, fmt.Sprint(ctl, "get key | grep deployed", number))
 			}
+			// The data disk is missing at the boot, and is mounted by hand later.
+			g.run(t, "sed -i 's|^/dev/nvme0n1 .*|/dev/late /var/lib/kontiki ext4 nofail,x-systemd.device-timeout=5|' /etc/fstab; sync")
+			reboot("systemctl reboot")
+			g.await(t, "journalctl --boot --output cat | grep 'Dependency failed for kontiki.service'")
+			g.run(t, "! systemctl is-active kontiki; ls /var/lib/kontiki/data 2>&1 | grep 'No such'; mount /dev/nvme0n1 /var/lib/kontiki")
+			g.await(t, fmt.Sprint(ctl, "get key | grep deployed"))
 			contains(t, g.run(t, "journalctl --boot --unit kontiki --output cat"), "huge pages")
 			g.await(t, "systemctl is-active ssh")
 			contains(t, g.run(t, deploy), "Nothing to do")
