@@ -108,7 +108,7 @@ pub struct Stall {
 pub enum Class {
     Read,
     Write,
-    /// Needs no other member, such as a serializable read. A member records it as a read.
+    /// Needs no other member: a serializable read, which a member records as a read, or a call for a migration's source.
     Local,
 }
 

@@ -158,10 +158,18 @@ impl Migrate {
         let required = |source: Option<Client>| {
             source.ok_or_else(|| Failure::arguments("--from is missing: name the source's members"))
         };
+        // The other commands outlast a restart of the new cluster.
+        if matches!(self.command, Command::Status) {
+            client.connect(client.deadline()).map_err(|error| {
+                Failure::error(format!(
+                    "cannot reach the new cluster: {error}. Check --endpoints and the TLS flags"
+                ))
+            })?;
+        }
         let target = || -> Outcome<Target> {
             let mut target = Target::new(client);
             let cluster = target.state()?.header.unwrap_or_default().cluster_id;
-            history::bind(&mut target.client, "--endpoints", cluster)?;
+            target.unreachable = history::bind(&mut target.client, "--endpoints", cluster)?;
             Ok(target)
         };
         let checks_hashes = !self.source.skip_hash_check;

@@ -66,6 +66,7 @@ impl Findings {
         mut source: Option<&mut Client>,
         state: &MigrationResponse,
     ) -> Outcome {
+        self.faults.append(&mut target.unreachable);
         history::check_stored(state)?;
         if let Err(fault) = cut_over::check_alarms(target) {
             self.faults.push(fault.to_string());

@@ -39,8 +39,12 @@ pub(crate) struct Arguments {
 pub(crate) enum Error {
     #[error(transparent)]
     Client(#[from] Failure),
-    #[error("cannot read the metrics of {0}: {1}; check the port and the scheme")]
+    #[error("cannot read the metrics of {0}: {1}")]
     Scrape(String, Failure),
+    #[error(
+        "{0}. A majority of the endpoints must respond: check that those members run, and the addresses and TLS flags"
+    )]
+    NoMajority(Box<Error>),
     #[error("{0} reports no log syncs; check that it is a member")]
     NoSyncs(String),
     #[error(
@@ -157,7 +161,8 @@ fn scrape(members: &mut [Client]) -> Result<Vec<(String, Metrics)>, Error> {
     };
     let results = in_parallel(members, read);
     if 2 * results.iter().flatten().count() <= results.len() {
-        return results.into_iter().collect();
+        let pages = results.into_iter().collect::<Result<_, _>>();
+        return pages.map_err(|error| Error::NoMajority(Box::new(error)));
     }
     let pages = results
         .into_iter()

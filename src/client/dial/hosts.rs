@@ -45,12 +45,19 @@ pub(crate) fn no_address() -> io::Error {
     io::Error::new(io::ErrorKind::NotFound, "the name has no address")
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("the lookup of {0} timed out: check the name servers")]
+struct TimedOut(String);
+
 /// Returns the error for a lookup that has missed its caller's deadline.
 pub fn timed_out(host: &str) -> io::Error {
-    io::Error::new(
-        io::ErrorKind::TimedOut,
-        format!("the lookup of {host} timed out: check the name servers"),
-    )
+    io::Error::new(io::ErrorKind::TimedOut, TimedOut(host.to_owned()))
+}
+
+/// Returns whether an error is one of [`timed_out`].
+#[must_use]
+pub fn has_timed_out(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|cause| cause.is::<TimedOut>())
 }
 
 /// Returns whether an error of [`look_up`] says that the name has no address, and not that the lookup failed. This is

@@ -59,7 +59,7 @@ impl Absence {
                             shard-N/checkpoints for each shard, owned by the member's user, and run `kontiki backup` \
                             at this member. Then replace the member, or restore that backup";
         let action = match self {
-            Self::Renamed => "The data is intact. Rename the directory back".to_owned(),
+            Self::Renamed => "Rename the directory back, and run `explain` again".to_owned(),
             Self::Inaccessible => {
                 format!("Mount its disk, or move the directory back. If the files are lost, {SAVE}")
             }

@@ -39,13 +39,13 @@ pub(crate) struct Latencies {
 }
 
 impl Latencies {
-    /// Records a call. `details` returns its shard, its stages and its end.
+    /// Records a call. `details` returns its shard, its stages, its end, and whether another cluster has served it.
     #[inline]
     pub(crate) fn observe(
         &self,
         method: Method,
         took: Duration,
-        details: impl FnOnce() -> (ShardId, Stages, Instant),
+        details: impl FnOnce() -> (ShardId, Stages, Instant, bool),
     ) {
         let Some(class) = CLASSES.iter().position(|class| class.contains(&method)) else {
             return;
@@ -65,9 +65,13 @@ impl Latencies {
                 call.count = call.count.saturating_add(1)
             }
             slowest => {
-                let (shard, stages, end) = details();
+                let (shard, stages, end, is_passed) = details();
                 let call = SlowCall {
-                    class: [Class::Read, Class::Write][class],
+                    class: if is_passed {
+                        Class::Local
+                    } else {
+                        [Class::Read, Class::Write][class]
+                    },
                     shard: shard.0,
                     end_us: stalls::micros(end),
                     count: slowest.map_or(1, |(_, call)| call.count.saturating_add(1)),
@@ -122,7 +126,14 @@ mod tests {
             (Method::Put, 6_000),
             (Method::Range, 3_600_000_000),
         ] {
-            let details = || (ShardId::ROOT, Stages::default(), Instant(micros * 1_000));
+            let details = || {
+                (
+                    ShardId::ROOT,
+                    Stages::default(),
+                    Instant(micros * 1_000),
+                    false,
+                )
+            };
             latencies.observe(method, Duration::from_micros(micros), details);
         }
         let mut all = empty();

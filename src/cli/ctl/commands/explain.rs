@@ -6,6 +6,7 @@
 use std::io::ErrorKind;
 
 use clap::Args;
+use kontiki_client::dial::hosts;
 use kontiki_client::{Client, ClientError, in_parallel, shown};
 use kontiki_engine::keyspace::auth::AuthError;
 use kontiki_etcd::api::pb::etcdserverpb::{Member, MemberListRequest, StatusRequest};
@@ -294,6 +295,9 @@ fn no_connection(error: &ClientError) -> Finding {
         ErrorKind::ConnectionRefused | ErrorKind::NotFound => {
             "Start the member, or compare the endpoint with its --listen-client-urls. \
              If it has ended, its last log line says why."
+        }
+        _ if matches!(error, ClientError::Io(error) if hosts::has_timed_out(error)) => {
+            "The member was not tried. Name it by its address to see how it is."
         }
         ErrorKind::TimedOut => {
             "The member is starting or hung, or the network drops packets. Read its log."

@@ -101,7 +101,7 @@ impl Backup {
                 Ok(manifest)
             });
         }
-        let mut client = flags.client()?;
+        let mut client = flags.patient_client()?;
         require_single_endpoint(&mut client)?;
         let due = flags.command_timeout.map_or(NEVER, |time| now() + time);
         let status = client.call(&StatusRequest {})?;

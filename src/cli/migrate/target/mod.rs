@@ -43,6 +43,8 @@ pub(super) enum Setback {
 pub(super) struct Target {
     pub(super) client: Client,
     pub(super) retries: Retries,
+    /// An error text for each endpoint that could not be reached at the start.
+    pub(super) unreachable: Vec<String>,
     /// Last revision that the cluster is known to have.
     pub(super) revision: i64,
     /// Compacted revision of the source, as far as it is known.
@@ -62,6 +64,7 @@ impl Target {
         Target {
             client,
             retries: Retries::default(),
+            unreachable: Vec::new(),
             revision: 0,
             source_floor: 0,
             alarm_id: 0,

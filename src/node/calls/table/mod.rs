@@ -752,7 +752,8 @@ impl<S: Sink> Calls<S> {
         let (method, took) = (call.method, self.now.since(call.began));
         let core = self.edge.counters();
         core.latencies.observe(method, took, || {
-            (call.shard, call.stages(self.now), self.now)
+            let is_passed = matches!(call.state, State::Passed(_));
+            (call.shard, call.stages(self.now), self.now, is_passed)
         });
         let counters = core.of(method);
         count(&counters.handled[code as usize]);

@@ -94,10 +94,13 @@ impl Facts {
     pub fn warnings(&self) -> Vec<Finding> {
         let mut found = Vec::new();
         if let Err(failure) = &self.status {
-            found.push(finding(
-                format!("its status is unknown: {failure}"),
-                "If authentication is on, check --user. A login needs a leader.",
-            ));
+            let advice = match self.metrics.sum("kontiki_migration_foreign_urls") {
+                Some(_) => {
+                    "Until the promotion, the source of the migration serves all calls: run `kontiki migrate status`. If authentication is on, check --user."
+                }
+                None => "If authentication is on, check --user. A login needs a leader.",
+            };
+            found.push(finding(format!("its status is unknown: {failure}"), advice));
         }
         for member in self.members.iter().filter(|member| !self.reaches(member)) {
             let (id, urls) = (member.id, member.peer_ur_ls.join(","));

@@ -49,7 +49,11 @@ impl fmt::Display for Recent {
             "{:10.1} ms  longest round trip, or pause of the leader",
             self.round_trip_ms_longest
         )?;
-        write!(f, "{:10.1} ms  longest sync", self.sync_ms_longest)
+        write!(
+            f,
+            "{:10.1} ms  longest sync, with its round trip",
+            self.sync_ms_longest
+        )
     }
 }
 

@@ -11,7 +11,9 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
+	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -118,6 +120,50 @@ func TestExplainWhileFollowing(t *testing.T) {
 	output, err := exec.CommandContext(m.ctx, member.Subject(t).Binary, words...).CombinedOutput()
 	if err != nil || strings.Contains(string(output), "no connection") {
 		t.Errorf("%v\n%s", err, output)
+	}
+}
+
+// TestStatusOfWrongEndpoints: an endpoint that nothing listens on is a fault, and `status` does not wait for it.
+func TestStatusOfWrongEndpoints(t *testing.T) {
+	t.Parallel()
+	m, wrong := newMigration(t, member.Newest(t), 1, false), member.FreeAddress(t)
+	for endpoints, want := range map[string]string{
+		list(m.target) + "," + wrong: "cannot use " + wrong,
+		wrong:                        "cannot reach the new cluster",
+	} {
+		words := []string{"migrate", "status", "--from", list(m.source), "--endpoints", endpoints}
+		output, err := exec.CommandContext(m.ctx, member.Subject(t).Binary, words...).CombinedOutput()
+		if err == nil || !strings.Contains(string(output), want) || strings.Contains(string(output), "will retry") {
+			t.Errorf("%s: %v\n%s", endpoints, err, output)
+		}
+	}
+}
+
+// TestExplainWithHungSource: calls that wait for the source are not blamed on a new member.
+func TestExplainWithHungSource(t *testing.T) {
+	t.Parallel()
+	m := newMigration(t, member.Newest(t), 1, false)
+	m.start()
+	target := m.connect(m.target, "")
+	member.Must(target.Put(m.ctx, "key", ""))
+	m.source[0].Signal(syscall.SIGSTOP)
+	defer m.source[0].Signal(syscall.SIGCONT)
+	ctx, cancel := context.WithTimeout(m.ctx, time.Second)
+	defer cancel()
+	if _, err := target.Put(ctx, "key", ""); err == nil {
+		t.Fatal("a hung source has taken a put")
+	}
+	member.Await(t, func() error {
+		page := member.Must(http.Get(m.target[0].URL() + "/debug/stalls?seconds=60"))
+		defer page.Body.Close()
+		if text := string(member.Must(io.ReadAll(page.Body))); !strings.Contains(text, `"class":"local"`) {
+			return fmt.Errorf("the put is not recorded as one that needs no other member: %s", text)
+		}
+		return nil
+	})
+	output, _ := exec.CommandContext(m.ctx, member.Subject(t).Binary, "explain", "--endpoints", list(m.target)).CombinedOutput()
+	if !strings.Contains(string(output), "kontiki migrate status") {
+		t.Errorf("explain does not point to the source:\n%s", output)
 	}
 }
 

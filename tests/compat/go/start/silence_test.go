@@ -42,7 +42,7 @@ func silentFor(t *testing.T, m *member.Member, span time.Duration) string {
 	return listener.Addr().String()
 }
 
-// succeedWithoutTimeout runs the commands for which etcdctl has no timeout, with etcdctl and with kontiki ctl.
+// succeedWithoutTimeout runs the commands for which etcdctl has no timeout, with etcdctl and with kontiki ctl, and a backup.
 func succeedWithoutTimeout(t *testing.T, endpoint string) {
 	var all sync.WaitGroup
 	for _, program := range [][]string{{member.Etcdctls(t)[0]}, {member.Subject(t).Binary, "ctl"}} {
@@ -55,6 +55,8 @@ func succeedWithoutTimeout(t *testing.T, endpoint string) {
 			all.Go(func() { succeed(t, command) })
 		}
 	}
+	backup := run(t, []string{member.Subject(t).Binary, "backup", filepath.Join(t.TempDir(), "backup"), "--endpoints", endpoint})
+	all.Go(func() { succeed(t, backup) })
 	all.Wait()
 }
 

@@ -191,12 +191,14 @@ pub enum RunError {
     /// No endpoint responds.
     #[error("no endpoint responds: {0}")]
     NoEndpoint(String),
+    #[error("interrupted while waiting for an endpoint")]
+    Interrupted,
     #[error("none of the endpoints is the leader")]
     NoLeader,
     #[error("{0}; check --user and --password, or ETCDCTL_USER and ETCDCTL_PASSWORD")]
     Login(CallError),
     #[error("{0} and {1} belong to different clusters; check the endpoints")]
-    TwoClusters(Endpoint, Endpoint),
+    TwoClusters(String, String),
     /// Missing server process, or an error of the system.
     #[error("{0}")]
     System(#[from] io::Error),
@@ -239,6 +241,29 @@ impl Background {
     }
 }
 
+/// Asks the endpoints on a thread of its own, so that `stop` ends the wait for a silent one.
+fn survey(spec: &RunSpec, stop: &AtomicBool) -> Result<Survey, RunError> {
+    const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+    let (sender, found) = mpsc::sync_channel(1);
+    let (endpoints, access, time_max) = (
+        spec.endpoints.clone(),
+        spec.access.clone(),
+        spec.connect_timeout,
+    );
+    // Ignores errors: the caller has stopped waiting.
+    std::thread::Builder::new()
+        .spawn(move || drop(sender.send(Survey::take(&endpoints, &access, time_max))))?;
+    loop {
+        match found.recv_timeout(LOOK_INTERVAL) {
+            Err(mpsc::RecvTimeoutError::Timeout) if stop.load(Ordering::Relaxed) => {
+                return Err(RunError::Interrupted);
+            }
+            Err(mpsc::RecvTimeoutError::Timeout) => {}
+            found => return found.expect("a survey does not panic"),
+        }
+    }
+}
+
 /// Runs the load, and calls `loading` when it begins.
 fn run_told(
     spec: &RunSpec,
@@ -246,7 +271,7 @@ fn run_told(
     loading: impl FnOnce(),
 ) -> Result<RunResult, RunError> {
     let spec = &spec.with_keys_to_delete();
-    let mut found = Survey::take(&spec.endpoints, &spec.access, spec.connect_timeout)?;
+    let mut found = survey(spec, stop)?;
     if spec.reads_metrics {
         found.identify(&spec.access);
     }

@@ -122,8 +122,8 @@ impl Survey {
             .find(|other| other.cluster_id() != first.cluster_id())
         {
             return Err(RunError::TwoClusters(
-                first.endpoint.clone(),
-                other.endpoint.clone(),
+                first.endpoint.to_string(),
+                other.endpoint.to_string(),
             ));
         }
         let listed =

@@ -485,3 +485,19 @@ fn certificates() {
     let output = load(&server.address.to_string(), &put);
     check_failure(&output, "no endpoint responds");
 }
+
+/// Goal: a signal ends the wait for an endpoint that stays silent.
+#[test]
+fn signal_while_connecting() {
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let endpoint = silent.local_addr().expect("an address").to_string();
+    let child = Command::new(env!("CARGO_BIN_EXE_kontiki-load"))
+        .args(["put", "--connect-timeout=2m", "--endpoints", &endpoint])
+        .stderr(Stdio::piped())
+        .spawn()
+        .expect("the program runs");
+    let _connection = silent.accept().expect("a connection");
+    let pid = rustix::process::Pid::from_child(&child);
+    rustix::process::kill_process(pid, rustix::process::Signal::INT).expect("a signal");
+    check_failure(&child.wait_with_output().expect("it ends"), "interrupted");
+}
