@@ -11,10 +11,10 @@ use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::pb::kontiki::{Shard, ShardsRequest};
 use kontiki_etcd::api::status::Code;
 use kontiki_etcd::backup::bbolt::{self, FileError};
+use kontiki_etcd::backup::digest::FileDigest;
 use kontiki_node::datadir::checkpoint::PacedFile;
 use kontiki_node::datadir::private;
 use kontiki_node::io::random::random_u64;
-use sha2::{Digest as _, Sha256};
 
 use crate::terminal::failure::{Failure, Outcome};
 
@@ -53,7 +53,8 @@ pub(crate) fn receive_snapshot(
 ) -> Outcome<SnapshotResponse> {
     client.stream(pb::SnapshotRequest::PATH, &[])?;
     client.send(&request, true)?;
-    let (mut digest, mut last, mut last_at) = (Sha256::new(), SnapshotResponse::default(), now());
+    let (mut digest, mut last, mut last_at) =
+        (FileDigest::default(), SnapshotResponse::default(), now());
     while !is_late(now().since(last_at)) {
         match client.receive(now() + TICK) {
             Ok(Some(message)) => {
@@ -61,7 +62,7 @@ pub(crate) fn receive_snapshot(
                 digest.update(&last.blob);
                 (last, last_at) = (message, now());
             }
-            Ok(None) if digest.clone().finalize()[..] == last.blob[..] => return Ok(last),
+            Ok(None) if digest.bytes()[..] == last.blob[..] => return Ok(last),
             Ok(None) => {
                 let text = "snapshot checksum mismatch: the download is incomplete or corrupt";
                 return Err(Failure::error(text));

@@ -10,9 +10,9 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
+use kontiki_etcd::backup::digest::FileDigest;
 use kontiki_node::io::clock;
 use kontiki_node::server::{RestoreError, check_backup};
-use sha2::{Digest as _, Sha256};
 
 use super::error::Error;
 use super::inventory::{Host, Inventory};
@@ -115,7 +115,7 @@ impl Backup {
             Err(RestoreError::NoDigest { path }) => return Err(Error::Truncated(path)),
             checked => checked.map_err(Box::new)?,
         }
-        let mut digest = Sha256::new();
+        let mut digest = FileDigest::default();
         for (path, _) in &files {
             File::open(path)
                 .and_then(|mut file| std::io::copy(&mut file, &mut digest))
@@ -123,7 +123,7 @@ impl Backup {
         }
         Ok(Backup {
             place: Place::Local(files),
-            digest: format!("{:x}", digest.finalize()),
+            digest: digest.to_string(),
         })
     }
 }

@@ -31,7 +31,48 @@ pub fn flip_back(bytes: &mut [u8], checksum: &mut u32) -> bool {
     false
 }
 
+/// Returns the CRC-32C of two slices in a row, from that of each and the size of the second.
+#[must_use]
+pub fn crc32c_joined(first: u32, second: u32, second_bytes: u64) -> u32 {
+    let digits = second_bytes.to_le_bytes().into_iter().zip(&SHIFTS);
+    let shifts = digits
+        .filter(|(digit, _)| *digit != 0)
+        .map(|(digit, shifts)| shifts[usize::from(digit)]);
+    shifts.fold(first, multiply) ^ second
+}
+
+/// The polynomial 1.
+const ONE: u32 = 1 << 31;
+
+/// `SHIFTS[place][digit]` is the factor by which `digit << 8 * place` further bytes change a checksum.
+static SHIFTS: [[u32; 256]; 8] = {
+    let (mut shifts, mut unit) = ([[ONE; 256]; 8], ONE >> 8);
+    let mut place = 0;
+    while place < shifts.len() {
+        let mut digit = 1;
+        while digit < 256 {
+            shifts[place][digit] = multiply(shifts[place][digit - 1], unit);
+            digit += 1;
+        }
+        unit = multiply(shifts[place][255], unit);
+        place += 1;
+    }
+    shifts
+};
+
+/// Multiplies two polynomials modulo [`POLYNOMIAL`].
+const fn multiply(mut first: u32, mut second: u32) -> u32 {
+    let mut product = 0;
+    while first != 0 {
+        product ^= (first >> 31) * second;
+        second = (second >> 1) ^ ((second & 1) * POLYNOMIAL);
+        first <<= 1;
+    }
+    product
+}
+
 /// A CRC-32C over several slices, as if they were one.
+#[derive(Clone)]
 pub struct Crc32c(Digest);
 
 impl Crc32c {
@@ -66,6 +107,20 @@ fn narrow(checksum: u64) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Goal: joined checksums equal that of the whole, for sizes with up to three digits.
+    #[test]
+    fn joins() {
+        let bytes = Vec::from_iter((0..200_000_u32).map(|at| (at * 7 + at / 251) as u8));
+        for size in [0, 1, 255, 256, 257, 65_536, 70_001, bytes.len()] {
+            let (first, second) = bytes.split_at(bytes.len() - size);
+            assert_eq!(
+                crc32c_joined(crc32c(first), crc32c(second), size as u64),
+                crc32c(&bytes),
+                "{size}"
+            );
+        }
+    }
 
     /// Goal: the polynomial is Castagnoli's, by the check value every catalogue lists.
     #[test]

@@ -272,13 +272,12 @@ const _: () = assert!(
 pub const SNAPSHOT_BLOB_BYTES: usize = 32 * KIB as usize;
 /// Messages of a snapshot that wait for its client.
 pub const SNAPSHOT_MESSAGES_WAITING_MAX: usize = 16;
-/// Snapshots and hashes that a member computes at a time. Each has a thread.
+/// Snapshots and hashes that a member computes at a time.
 pub const BACKUPS_MAX: usize = 4;
-/// Versions that a snapshot or a hash puts into the order of their revisions at a time, with 48 bytes each. For more
-/// versions, the checkpoint is read again.
-pub const BACKUP_VERSIONS_MAX: usize = 1 << 20;
-/// Longest time that a snapshot or a hash waits for a checkpoint.
-pub const BACKUP_CHECKPOINT_TIME_MAX: Duration = Duration::from_mins(10);
+/// Least memory in which a snapshot or a hash sorts versions, whatever the budget.
+pub const BACKUP_SORT_BYTES_MIN: u64 = 6 * MIB;
+/// Longest wait for work that grows with the data: the checkpoint of a snapshot, or the end of a physical compaction.
+pub const WHOLE_STATE_TIME_MAX: Duration = Duration::from_hours(1);
 /// Requests of clients that wait for a checkpoint.
 pub const SHARD_BACKUPS_WAITING_MAX: usize = 64;
 /// Deletions of one revision that a snapshot may lack.

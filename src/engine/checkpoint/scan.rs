@@ -40,7 +40,7 @@ pub enum Found<'a> {
 pub struct Place(u64);
 
 /// A checkpoint being read: [`Self::push`] for every block in order, then [`Self::finish`].
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Scanner {
     next_ordinal: u32,
     size_bytes: u64,

@@ -151,6 +151,17 @@ pub enum CursorEnded {
     Replaced,
 }
 
+impl Keyspace {
+    /// Checks that the pin of a cursor or a scan has not been ended.
+    pub(super) fn check_cursor(&self, pin: &Pin) -> Result<(), CursorEnded> {
+        match pin.revision() {
+            _ if self.cursors.borrow().holds(pin) => Ok(()),
+            at if at < self.compacted_revision() => Err(CursorEnded::Compacted),
+            _ => Err(CursorEnded::Replaced),
+        }
+    }
+}
+
 /// One leg of a cursor.
 #[derive(Debug)]
 pub struct CursorJob {
@@ -189,11 +200,8 @@ impl CursorJob {
     ) -> Option<Result<RangeResponse, CursorEnded>> {
         let cursor = self.cursor.as_mut().expect("a leg ends once");
         let at = cursor.pin.revision();
-        if !keyspace.cursors.borrow().holds(&cursor.pin) {
-            return Some(Err(match at < keyspace.compacted_revision() {
-                true => CursorEnded::Compacted,
-                false => CursorEnded::Replaced,
-            }));
+        if let Err(ended) = keyspace.check_cursor(&cursor.pin) {
+            return Some(Err(ended));
         }
         let before = steps.left();
         let mut response = RangeResponse::default();

@@ -351,6 +351,29 @@ impl Leases {
         (ids, end)
     }
 
+    /// Like [`Leases::committed`], with the content of each lease.
+    pub(super) fn committed_stored(
+        &self,
+        index: Index,
+        last: Option<LeaseId>,
+        count: usize,
+    ) -> (Vec<(LeaseId, StoredLease)>, Option<LeaseId>) {
+        let ((ids, end), changed) = (
+            self.committed(index, last, count),
+            self.changed_after(index),
+        );
+        let stored = |id| {
+            (
+                id,
+                changed
+                    .get(&id)
+                    .copied()
+                    .unwrap_or_else(|| self.table[&id].stored()),
+            )
+        };
+        (ids.into_iter().map(stored).collect(), end)
+    }
+
     /// Returns the leases that existed at the committed `index` and have ended or changed since, as they were there.
     fn changed_after(&self, index: Index) -> BTreeMap<LeaseId, StoredLease> {
         let mut changed = BTreeMap::new();

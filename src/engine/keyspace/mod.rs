@@ -37,6 +37,7 @@ mod count;
 pub mod cursor;
 pub mod range;
 pub mod usage;
+pub mod version_scan;
 
 mod answer;
 

@@ -30,7 +30,7 @@ use crate::base::{Index, LeaseId};
 /// To show a version in key order, beside what [`Steps::of_bytes`] says of its value.
 const BASE_STEPS: usize = 4;
 /// Steps per version in revision order, where each key has to be found again in cold memory.
-const HISTORY_STEPS: usize = 8;
+pub(super) const HISTORY_STEPS: usize = 8;
 /// Revisions and versions above this are no numbers of a real store: they leave no room to go on.
 const NUMBER_MAX: i64 = i64::MAX / 2;
 
@@ -88,7 +88,7 @@ impl<'a> StateVersion<'a> {
         }
     }
 
-    fn of(key: &'a [u8], record: &'a Record) -> StateVersion<'a> {
+    pub(super) fn of(key: &'a [u8], record: &'a Record) -> StateVersion<'a> {
         StateVersion {
             key,
             revision: record.revision(),

@@ -170,14 +170,13 @@ impl UsageScan {
 
     /// Returns the revision of the scan, if it is still readable.
     fn hold_revision(&mut self, keyspace: &Keyspace) -> Result<i64, CursorEnded> {
-        let mut pins = keyspace.cursors.borrow_mut();
-        let pin = self
-            .pin
-            .get_or_insert_with(|| pins.pin(keyspace.committed_revision()));
-        match pin.revision() {
-            at if pins.holds(pin) => Ok(at),
-            at if at < keyspace.compacted_revision() => Err(CursorEnded::Compacted),
-            _ => Err(CursorEnded::Replaced),
-        }
+        let pin = || {
+            keyspace
+                .cursors
+                .borrow_mut()
+                .pin(keyspace.committed_revision())
+        };
+        let pin = self.pin.get_or_insert_with(pin);
+        keyspace.check_cursor(pin).map(|()| pin.revision())
     }
 }

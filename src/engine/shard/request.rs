@@ -20,6 +20,7 @@ use crate::keyspace::request::{
 };
 use crate::keyspace::usage::{UsagePage, UsageScan};
 use crate::keyspace::v2;
+use crate::keyspace::version_scan::{ScanRequest, ScanResponse};
 use crate::raft::{Outage, ReadMode};
 
 /// Address of a response: opaque to the shard, returned unchanged.
@@ -145,6 +146,8 @@ pub enum ReadRequest {
     Cursor(Box<Cursor>),
     /// Next leg of a scan for Admin.Usage, from this member's own state.
     Usage(Box<UsageScan>),
+    /// Leg of a scan for a hash, from this member's own state.
+    Versions(ScanRequest),
     /// Cluster.MemberList, linearizable.
     MemberList,
     /// Changes for a watch, from this member's own state.
@@ -509,6 +512,8 @@ pub enum Response {
     Range(RangeResponse),
     /// To [`ReadRequest::Usage`].
     Usage(UsagePage),
+    /// To [`ReadRequest::Versions`].
+    Versions(Box<ScanResponse>),
     /// To a put.
     Put(PutResponse),
     /// To a deletion.

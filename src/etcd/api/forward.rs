@@ -300,6 +300,7 @@ pub fn encode_response(response: &Response) -> Option<(Method, Bytes)> {
         | Response::Shards(_)
         | Response::Figures(_)
         | Response::Usage(_)
+        | Response::Versions(_)
         | Response::Migration { .. }
         | Response::MemberList(_)
         | Response::Changes(_)

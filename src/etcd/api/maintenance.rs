@@ -4,32 +4,16 @@
 
 use bytes::Bytes;
 use kontiki_engine::base::MemberId;
+use kontiki_engine::keyspace::version_scan::Hashed;
 use kontiki_engine::shard::event::{
     Alarm, AlarmKind, AlarmRequest, Header, Identity, LocalRequest, Status,
 };
 
-use super::method::{Call, Context};
+use super::method::{Call, Context, Recipe};
 use super::pb::etcdserverpb::alarm_request::AlarmAction;
 use super::pb::etcdserverpb::{self as pb};
 use super::status::{self, Status as RpcStatus};
 use super::{convert, form, version};
-
-/// Call that reads a whole checkpoint.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Backup {
-    /// The state in etcd's format.
-    Snapshot {
-        /// Whether the client saves the other shards too.
-        is_of_all_shards: bool,
-    },
-    /// Hash of the history.
-    HashKv {
-        /// Last revision in the hash; zero for the newest.
-        revision: i64,
-    },
-    /// Hash of everything.
-    Hash,
-}
 
 /// etcd's request for a snapshot, which is empty, with a field that only `kontiki backup` sets.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
@@ -61,8 +45,7 @@ pub struct SnapshotResponse {
 /// # Errors
 /// The status the client gets.
 pub fn snapshot(message: Bytes, _: &Context<'_>) -> Result<Call, RpcStatus> {
-    let SnapshotRequest { is_of_all_shards } = form::decode(message)?;
-    Ok(Call::Backup(Backup::Snapshot { is_of_all_shards }))
+    Ok(Call::Snapshot(form::decode(message)?))
 }
 
 /// Decodes a request for the hash of everything.
@@ -71,7 +54,7 @@ pub fn snapshot(message: Bytes, _: &Context<'_>) -> Result<Call, RpcStatus> {
 /// The status the client gets.
 pub fn hash(message: Bytes, _: &Context<'_>) -> Result<Call, RpcStatus> {
     let pb::HashRequest {} = form::decode(message)?;
-    Ok(Call::Backup(Backup::Hash))
+    Ok(Call::Recipe(Recipe::Hash(Hashed::Everything)))
 }
 
 /// Decodes a request for the hash of the history.
@@ -80,7 +63,7 @@ pub fn hash(message: Bytes, _: &Context<'_>) -> Result<Call, RpcStatus> {
 /// The status the client gets.
 pub fn hash_kv(message: Bytes, _: &Context<'_>) -> Result<Call, RpcStatus> {
     let pb::HashKvRequest { revision } = form::decode(message)?;
-    Ok(Call::Backup(Backup::HashKv { revision }))
+    Ok(Call::Recipe(Recipe::Hash(Hashed::History(revision))))
 }
 
 /// Returns a part of a snapshot, with its gRPC prefix.

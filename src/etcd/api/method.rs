@@ -8,13 +8,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_engine::base::LeaseId;
 use kontiki_engine::keyspace::request::RangeRequest;
+use kontiki_engine::keyspace::version_scan::Hashed;
 use kontiki_engine::shard::event::{
     Header, Identity, LocalRequest, ReadRequest, Request, Response,
 };
 
 use super::auth::Credentials;
 use super::form::FormLimits;
-use super::maintenance::Backup;
+use super::maintenance::SnapshotRequest;
 use super::pb::etcdserverpb::{
     CompactionResponse, DefragmentResponse, MoveLeaderResponse, WatchRequest,
 };
@@ -34,8 +35,8 @@ pub enum Call {
     Ask(Request),
     /// A range in several messages.
     Pages(RangeRequest),
-    /// A snapshot or a hash, made of a checkpoint.
-    Backup(Backup),
+    /// A snapshot, made of a checkpoint.
+    Snapshot(SnapshotRequest),
     /// This response, which needs no shard.
     Respond(Bytes),
     /// This message, on a stream that stays open.
@@ -48,7 +49,7 @@ pub enum Call {
     Recipe(Recipe),
 }
 
-/// Call of the Lock or the Election service, one with a password, or one for the usage.
+/// Call of the Lock or the Election service, one with a password, or one that scans the keys.
 #[derive(Debug)]
 pub enum Recipe {
     /// Lock.Lock.
@@ -78,6 +79,8 @@ pub enum Recipe {
     SetPassword(Credentials),
     /// Admin.Usage.
     Usage(UsageQuery),
+    /// Maintenance.Hash and Maintenance.HashKV.
+    Hash(Hashed),
 }
 
 impl Recipe {
@@ -104,7 +107,7 @@ impl Call {
                 | LocalRequest::Shards,
             )) => true,
             Call::Ask(Request::Read(ReadRequest::Range(range))) => range.serializable,
-            Call::Backup(Backup::Snapshot { .. }) | Call::Recipe(Recipe::Usage(_)) => true,
+            Call::Snapshot(_) | Call::Recipe(Recipe::Usage(_)) => true,
             _ => false,
         }
     }
@@ -365,6 +368,7 @@ pub fn encode(identity: &Identity, header: &Header, response: Response) -> Resul
         | Response::Figures(_)
         | Response::V2(_)
         | Response::Usage(_)
+        | Response::Versions(_)
         | Response::Checkpoint(_)
         | Response::Root(_) => Err(status::WRONG_ANSWER),
         // Without a header, as etcd's.

@@ -240,8 +240,8 @@ statuses! {
     NO_RANDOM = Internal, "cannot read random bytes";
     /// A message is compressed, and the headers do not say how.
     COMPRESSED_WITHOUT_ENCODING = Internal, "grpc: compressed flag set with identity or empty encoding";
-    /// The thread of a snapshot or a hash has ended without a result.
-    BACKUP_FAILED = Internal, "the snapshot or hash failed: see the member's log";
+    /// The thread of a snapshot has ended without a result.
+    BACKUP_FAILED = Internal, "the snapshot failed: see the member's log";
     /// The shard's response does not fit the request.
     WRONG_ANSWER = Internal, "internal error: the response does not match the request";
 }

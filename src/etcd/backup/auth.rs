@@ -7,7 +7,8 @@ use kontiki_engine::keyspace::auth::{
 
 use super::ReadAt;
 use super::bbolt::File;
-use super::export::{ExportError, Sink, put};
+use super::buckets::{Sink, put};
+use super::export::ExportError;
 use super::import::{ImportError, damaged};
 use super::records::{Field, next_field, put_number, put_text};
 

@@ -1,37 +1,46 @@
 //! A checkpoint as the buckets of etcd.
 //!
-//! Reads the checkpoint several times instead of holding it. Memory stays below one block, one value, and the places of
-//! [`BACKUP_VERSIONS_MAX`] versions.
+//! One pass reads the tables, and sorts the base versions (`runs`). The snapshot is then produced twice: first to measure it,
+//! because its first page names the last. Each time, the sorted base and the history are read in sequence.
 //!
 //! A snapshot has neither `clusterVersion` nor `storageVersion`, because etcd rejects a version above its own. Without
 //! them, etcd takes the file for one of 3.5, whose buckets 3.6 and 3.7 have not changed, and sets both at its start.
 
 use std::io;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Deref};
 
 use kontiki_engine::base::LeaseId;
-use kontiki_engine::base::limits::{BACKUP_VERSIONS_MAX, CHECKPOINT_BLOCK_BYTES};
-use kontiki_engine::checkpoint::scan::{Found, Place, Scanner, parse_version, parts_of_file};
+use kontiki_engine::base::limits::{BACKUP_SORT_BYTES_MIN, CHECKPOINT_BLOCK_BYTES};
+use kontiki_engine::checkpoint::scan::{
+    Found, Place, Scanner, parse_version, parts_of_file, version_bytes,
+};
 use kontiki_engine::checkpoint::{
     CheckpointError, Origin, Restored, Row, TABLE_AUTH, TABLE_V2, leases_of_row, read_header,
 };
 use kontiki_engine::keyspace::Keyspace;
 use kontiki_engine::keyspace::auth::{AuthTable, Change};
 use kontiki_engine::keyspace::leases::StoredLease;
-use kontiki_engine::keyspace::revision::FIRST_MAIN;
+use kontiki_engine::keyspace::revision::{FIRST_MAIN, Revision};
 use kontiki_engine::keyspace::state::StateVersion;
 
 use super::ReadAt;
 use super::bbolt::{Layout, Writer};
-use super::order::{Entry, Lowest};
+use super::buckets::{self, Sink, put};
+use super::order::Lowest;
 use super::part::Part;
-use super::records::{Record, RecordKey, lease_key, lease_record};
+use super::records::{Record, RecordKey};
+use super::runs::{NewScratch, Runs, Sorter};
+use super::v2::Rows;
 
 /// Function for each part of a checkpoint.
 type Visit<'a> = &'a mut dyn FnMut(Found<'_>, Place) -> Result<ControlFlow<()>, ExportError>;
 
 /// Blocks of one read.
 const READ_BLOCKS: usize = 16;
+/// Divisor for the default memory for sorting, from the size of the checkpoint.
+const SORT_DIVISOR: u64 = 16;
+/// Lower bound of a version's size in a checkpoint.
+const VERSION_BYTES_MIN: u64 = 48;
 
 /// A checkpoint cannot be converted.
 #[derive(Debug, thiserror::Error)]
@@ -45,44 +54,42 @@ pub enum ExportError {
     /// A second look found something else.
     #[error("the checkpoint changed while it was being read")]
     Changed,
+    /// The temporary file cannot be read back.
+    #[error("cannot read the temporary file of the sort: {0}; check the disk")]
+    Scratch(io::Error),
     /// The receiver wants no more.
     #[error("the receiver has disconnected")]
     Stopped,
 }
 
-/// Receives what a snapshot consists of: buckets and their keys, in order.
-pub(super) trait Sink {
-    fn bucket(&mut self, name: &str);
-
-    /// Adds a key. `value` appends `value_bytes`.
-    fn add(
-        &mut self,
-        key: &[u8],
-        value_bytes: usize,
-        value: &mut dyn FnMut(&mut Vec<u8>),
-    ) -> Result<(), ExportError>;
-}
-
-/// Version in the order of revisions.
-pub(super) struct Shown<'a> {
-    pub(super) key: RecordKey,
-    pub(super) record_bytes: usize,
-    /// None if only sizes are wanted.
-    pub(super) version: Option<StateVersion<'a>>,
-}
-
-/// State beside the keys.
-struct Tables {
-    /// In etcd's order: that of their ids without a sign.
-    leases: Vec<(LeaseId, StoredLease)>,
-    auth: AuthTable,
-}
-
-/// Versions to show.
+/// Content of the versions that a sink takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Parts {
     Sizes,
     Everything,
+}
+
+/// Position of a pass over the checkpoint, between two blocks.
+#[derive(Clone, Default)]
+struct Pass(Scanner);
+
+/// Snapshot that is measured, and ready to be written.
+pub struct Snapshot<'a, R: ?Sized> {
+    content: Content<'a, R>,
+    layout: Layout,
+}
+
+/// Result of the first pass.
+struct Content<'a, R: ?Sized> {
+    archive: &'a Archive<'a, R>,
+    leases: Vec<(LeaseId, StoredLease)>,
+    auth: AuthTable,
+    has_v2: bool,
+    /// The temporary file's error, if there is neither memory nor such a file for the base versions.
+    runs: io::Result<Runs>,
+    /// Records of the history before `rest`.
+    first_changes: Vec<(RecordKey, Vec<u8>)>,
+    rest: Pass,
 }
 
 /// Complete checkpoint of which a backup is made.
@@ -91,8 +98,7 @@ pub struct Archive<'a, R: ?Sized> {
     size_bytes: u64,
     origin: Origin,
     prefixes: &'a [String],
-    /// Versions put in order at a time.
-    pub(super) versions_max: usize,
+    sort_bytes_max: u64,
 }
 
 impl<'a, R: ReadAt + ?Sized> Archive<'a, R> {
@@ -109,7 +115,7 @@ impl<'a, R: ReadAt + ?Sized> Archive<'a, R> {
             size_bytes,
             origin: read_header(&block)?,
             prefixes: &[],
-            versions_max: BACKUP_VERSIONS_MAX,
+            sort_bytes_max: BACKUP_SORT_BYTES_MIN.max(size_bytes / SORT_DIVISOR),
         })
     }
 
@@ -119,11 +125,11 @@ impl<'a, R: ReadAt + ?Sized> Archive<'a, R> {
         Archive { prefixes, ..self }
     }
 
-    /// Puts at most this many versions in order at a time. Each further round reads the checkpoint again.
+    /// Limits the memory for sorting.
     #[must_use]
-    pub fn sorting(self, versions_max: usize) -> Self {
+    pub fn sorting(self, sort_bytes_max: u64) -> Self {
         Archive {
-            versions_max,
+            sort_bytes_max,
             ..self
         }
     }
@@ -150,7 +156,7 @@ impl<'a, R: ReadAt + ?Sized> Archive<'a, R> {
     /// [`ExportError`].
     pub fn cluster_state(&self) -> Result<Restored, ExportError> {
         let mut rows = Vec::new();
-        self.scan(&mut |found, _| {
+        self.scan(&mut Pass::default(), &mut |found, _| {
             match found {
                 Found::Version(_) => return Ok(ControlFlow::Break(())),
                 Found::Row { table, bytes }
@@ -173,197 +179,138 @@ impl<'a, R: ReadAt + ?Sized> Archive<'a, R> {
         })
     }
 
-    /// Returns the layout of the snapshot, and with it its size.
+    /// Sorts and measures the snapshot. `scratch` is called if the base versions exceed the memory for sorting.
     ///
     /// # Errors
-    /// [`ExportError`] if the checkpoint does not hold.
-    pub fn measure(&self) -> Result<Layout, ExportError> {
+    /// [`ExportError`] if the checkpoint is damaged.
+    pub fn snapshot(&self, scratch: NewScratch<'_>) -> Result<Snapshot<'_, R>, ExportError> {
+        let content = self.read_content(scratch)?;
         let mut measuring = Measuring(Writer::measure());
-        self.put_buckets(&mut measuring, Parts::Sizes)?;
-        Ok(measuring.0.finish())
+        content.put_buckets(&mut measuring, Parts::Sizes)?;
+        let layout = measuring.0.finish();
+        Ok(Snapshot { content, layout })
     }
 
-    /// Writes the snapshot that was measured. `send` takes away what is ready, and may stop the rest.
-    ///
-    /// # Errors
-    /// [`ExportError`]. What was written before is no snapshot.
-    pub fn write(
-        &self,
-        layout: Layout,
-        send: &mut dyn FnMut(&mut Vec<u8>) -> ControlFlow<()>,
-    ) -> Result<(), ExportError> {
-        let writer = Writer::write(layout);
-        let mut writing = Writing { writer, send };
-        self.put_buckets(&mut writing, Parts::Everything)?;
-        if writing.writer.finish() != layout {
-            return Err(ExportError::Changed);
-        }
-        writing.flush()
-    }
-
-    /// Hands all buckets to a sink, in the order of their names.
-    pub(super) fn put_buckets(
-        &self,
-        sink: &mut impl Sink,
-        parts: Parts,
-    ) -> Result<(), ExportError> {
-        let Tables { leases, auth } = self.tables()?;
-        sink.bucket("alarm");
-        super::auth::export(&auth, sink)?;
-        sink.bucket("cluster");
-        if let Some(part) = self.part() {
-            part.export(sink)?;
-        }
-        sink.bucket("key");
-        self.versions(parts, &mut |shown| {
-            let key = shown.key.to_bytes();
-            sink.add(&key, shown.record_bytes, &mut |into| {
-                if let Some(version) = &shown.version {
-                    Record::of(version).write(into);
+    fn read_content(&self, scratch: NewScratch<'_>) -> Result<Content<'_, R>, ExportError> {
+        let (mut leases, mut auth, mut has_v2) = (Vec::new(), AuthTable::default(), false);
+        let mut sorter = Ok(Sorter::new(self.size_bytes, self.sort_bytes_max, scratch));
+        let (mut first_changes, mut rest) = (Vec::new(), Pass::default());
+        self.scan(&mut rest, &mut |found, _| {
+            match found {
+                Found::Origin(_) => {}
+                Found::Row {
+                    table: TABLE_AUTH,
+                    bytes,
+                } => auth.apply(&Change::decode(bytes).ok_or(ExportError::Changed)?),
+                Found::Row {
+                    table: TABLE_V2, ..
+                } => has_v2 = true,
+                Found::Row { table, bytes } => leases.extend(leases_of_row(table, bytes)),
+                Found::Version(version) if self.is_base(&version) => {
+                    if let Ok(Err(error)) = sorter.as_mut().map(|sorter| sorter.add(&version)) {
+                        sorter = Err(error);
+                    }
                 }
-            })
-        })?;
-        super::v2::export(self, sink)?;
-        sink.bucket("lease");
-        for (id, lease) in leases {
-            put(sink, lease_key(id), &lease_record(id, lease))?;
-        }
-        sink.bucket("members");
-        sink.bucket("members_removed");
-        sink.bucket("meta");
-        let mark = &self.origin.mark;
-        put(sink, "consistent_index", &mark.index.0.to_be_bytes())?;
-        if mark.floor >= 0 {
-            let floor = RecordKey::first_of(mark.floor);
-            put(sink, "finishedCompactRev", &floor.to_bytes())?;
-            put(sink, "scheduledCompactRev", &floor.to_bytes())?;
-        }
-        put(sink, "term", &self.origin.term.0.to_be_bytes())
-    }
-
-    /// Returns the main revision from which on the checkpoint has all versions.
-    pub(super) fn history_begins(&self) -> i64 {
-        self.origin.mark.floor.max(FIRST_MAIN + 1)
-    }
-
-    /// Shows all versions in the order of their revisions.
-    fn versions(
-        &self,
-        parts: Parts,
-        each: &mut dyn FnMut(Shown<'_>) -> Result<(), ExportError>,
-    ) -> Result<(), ExportError> {
-        let mut last = None;
-        loop {
-            let mut base = Lowest::new(last, self.versions_max);
-            self.scan(&mut |found, place| {
-                let Found::Version(version) = found else {
-                    return Ok(ControlFlow::Continue(()));
-                };
-                let record_bytes = Record::of(&version).size_bytes();
-                if version.revision.main < self.history_begins() {
-                    base.offer(Entry::new(&version, place, record_bytes));
-                    return Ok(ControlFlow::Continue(()));
-                }
-                if base.is_cut() {
+                Found::Version(version) => {
+                    let mut record = Vec::new();
+                    Record::of(&version).write(&mut record);
+                    first_changes.push((RecordKey::of(&version), record));
                     return Ok(ControlFlow::Break(()));
                 }
-                // All at the first version of the history.
-                for entry in base.take() {
-                    self.show(&entry, parts, each)?;
+            }
+            Ok(ControlFlow::Continue(()))
+        })?;
+        buckets::sort_leases(&mut leases);
+        let runs = sorter.and_then(Sorter::finish);
+        Ok(Content {
+            archive: self,
+            leases,
+            auth,
+            has_v2,
+            runs,
+            first_changes,
+            rest,
+        })
+    }
+
+    /// Returns whether a version is live at the floor, and older than the history.
+    fn is_base(&self, version: &StateVersion<'_>) -> bool {
+        version.revision.main < self.origin.mark.floor.max(FIRST_MAIN + 1)
+    }
+
+    /// Adds the base versions without a temporary file: sorts their places in rounds, and reads each version by itself.
+    /// That is quick on tmpfs, and slow on a disk with a cold cache.
+    fn put_base_by_places(&self, sink: &mut impl Sink, parts: Parts) -> Result<(), ExportError> {
+        // With the sizes in the checkpoint and in the snapshot.
+        type Places = Lowest<(Place, u32, u32)>;
+        let mut places = Places::new(Places::size_bytes(
+            self.size_bytes / VERSION_BYTES_MIN,
+            self.sort_bytes_max,
+        ));
+        let size = |bytes: usize| u32::try_from(bytes).expect("a version is far below 4 GiB");
+        let mut item = Vec::new();
+        loop {
+            self.scan(&mut Pass::default(), &mut |found, place| {
+                match found {
+                    Found::Version(version) if !self.is_base(&version) => {
+                        return Ok(ControlFlow::Break(()));
+                    }
+                    Found::Version(version) => places.offer(version.revision, || {
+                        (
+                            place,
+                            size(version_bytes(&version)),
+                            size(Record::of(&version).size_bytes()),
+                        )
+                    }),
+                    _ => {}
                 }
-                each(Shown {
-                    key: RecordKey::of(&version),
-                    record_bytes,
-                    version: Some(version),
-                })?;
                 Ok(ControlFlow::Continue(()))
             })?;
-            for entry in base.take() {
-                self.show(&entry, parts, each)?;
-                last = Some(entry.revision);
+            let (has_more, sorted) = places.end_round();
+            for (revision, (place, item_bytes, record_bytes)) in sorted {
+                let mut record = Record::default();
+                if parts == Parts::Everything {
+                    item.resize(item_bytes as usize, 0);
+                    self.read_item(place, &mut item)?;
+                    let version =
+                        parse_version(&item).filter(|version| version.revision == revision);
+                    let found = version.map(|version| Record::of(&version));
+                    record = found
+                        .filter(|found| size(found.size_bytes()) == record_bytes)
+                        .ok_or(ExportError::Changed)?;
+                }
+                sink.add(&base_key(revision), record_bytes as usize, &mut |into| {
+                    record.write(into)
+                })?;
             }
-            if !base.is_cut() {
+            if !has_more {
                 return Ok(());
             }
         }
     }
 
-    /// Shows the version of an entry.
-    pub(super) fn show(
-        &self,
-        entry: &Entry,
-        parts: Parts,
-        each: &mut dyn FnMut(Shown<'_>) -> Result<(), ExportError>,
-    ) -> Result<(), ExportError> {
-        // Those before the history are live at the floor.
-        let mut shown = Shown {
-            key: RecordKey {
-                revision: entry.revision,
-                is_tombstone: false,
-            },
-            record_bytes: entry.record_bytes as usize,
-            version: None,
-        };
-        if parts == Parts::Sizes {
-            return each(shown);
-        }
-        let mut item = vec![0; entry.item_bytes as usize];
-        let mut rest = item.as_mut_slice();
-        for part in parts_of_file(entry.place, entry.item_bytes as usize) {
+    fn read_item(&self, place: Place, mut item: &mut [u8]) -> io::Result<()> {
+        for part in parts_of_file(place, item.len()) {
             let length = usize::try_from(part.end - part.start).expect("at most a block");
-            let (now, later) = rest.split_at_mut(length);
+            let (now, later) = item.split_at_mut(length);
             self.file.read_at(part.start, now)?;
-            rest = later;
+            item = later;
         }
-        let version = parse_version(&item).filter(|version| version.revision == entry.revision);
-        let version = version.ok_or(ExportError::Changed)?;
-        if Record::of(&version).size_bytes() != shown.record_bytes {
-            return Err(ExportError::Changed);
-        }
-        shown.version = Some(version);
-        each(shown)
+        Ok(())
     }
 
-    fn tables(&self) -> Result<Tables, ExportError> {
-        let mut leases = Vec::new();
-        let mut auth = AuthTable::default();
-        self.scan(&mut |found, _| {
-            Ok(match found {
-                Found::Origin(_) => ControlFlow::Continue(()),
-                Found::Row {
-                    table: TABLE_AUTH,
-                    bytes,
-                } => {
-                    auth.apply(&Change::decode(bytes).ok_or(ExportError::Changed)?);
-                    ControlFlow::Continue(())
-                }
-                Found::Row { table, bytes } => {
-                    leases.extend(leases_of_row(table, bytes));
-                    ControlFlow::Continue(())
-                }
-                Found::Version(_) => ControlFlow::Break(()),
-            })
-        })?;
-        leases.sort_unstable_by_key(|(id, _)| id.0.cast_unsigned());
-        Ok(Tables { leases, auth })
-    }
-
-    /// Reads the checkpoint from its beginning until `each` has seen enough.
-    pub(super) fn scan(&self, each: Visit<'_>) -> Result<(), ExportError> {
-        let mut scanner = Scanner::default();
+    /// Continues a pass to the end of the checkpoint, or to the end of the block in which `each` breaks.
+    fn scan(&self, Pass(scanner): &mut Pass, each: Visit<'_>) -> Result<(), ExportError> {
         let mut buffer = vec![0; READ_BLOCKS * CHECKPOINT_BLOCK_BYTES];
-        let mut offset = 0;
         let mut has_enough = false;
-        while offset < self.size_bytes {
-            let left = self.size_bytes - offset;
+        while scanner.size_bytes() < self.size_bytes {
+            let left = self.size_bytes - scanner.size_bytes();
             let length = usize::try_from(left).map_or(buffer.len(), |left| left.min(buffer.len()));
-            self.file.read_at(offset, &mut buffer[..length])?;
-            offset += length as u64;
+            self.file
+                .read_at(scanner.size_bytes(), &mut buffer[..length])?;
             for block in buffer[..length].chunks(CHECKPOINT_BLOCK_BYTES) {
                 scanner.push(block, |found, place| {
-                    if !has_enough {
-                        has_enough = each(found, place)?.is_break();
-                    }
+                    has_enough |= each(found, place)?.is_break();
                     Ok::<_, ExportError>(())
                 })?;
                 if has_enough {
@@ -375,14 +322,86 @@ impl<'a, R: ReadAt + ?Sized> Archive<'a, R> {
     }
 }
 
-pub(super) fn put(
-    sink: &mut impl Sink,
-    key: impl AsRef<[u8]>,
-    value: &[u8],
-) -> Result<(), ExportError> {
-    sink.add(key.as_ref(), value.len(), &mut |into| {
-        into.extend_from_slice(value);
-    })
+impl<R: ReadAt + ?Sized> Snapshot<'_, R> {
+    /// Returns why there is no temporary file, though one was needed. Each base version is then read by itself.
+    #[must_use]
+    pub fn scratch_error(&self) -> Option<&io::Error> {
+        self.content.runs.as_ref().err()
+    }
+
+    /// Returns the size without the digest.
+    #[must_use]
+    pub fn size_bytes(&self) -> u64 {
+        self.layout.size_bytes()
+    }
+
+    /// Writes the snapshot. `send` takes away what is ready, and may stop the rest.
+    ///
+    /// # Errors
+    /// [`ExportError`]. What was written before is no snapshot.
+    pub fn write(
+        &self,
+        send: &mut dyn FnMut(&mut Vec<u8>) -> ControlFlow<()>,
+    ) -> Result<(), ExportError> {
+        let writer = Writer::write(self.layout);
+        let mut writing = Writing { writer, send };
+        self.content.put_buckets(&mut writing, Parts::Everything)?;
+        if writing.writer.finish() != self.layout {
+            return Err(ExportError::Changed);
+        }
+        writing.flush()
+    }
+}
+
+impl<R: ReadAt + ?Sized> Content<'_, R> {
+    /// Hands all buckets to a sink, in the order of their names.
+    fn put_buckets(&self, sink: &mut impl Sink, parts: Parts) -> Result<(), ExportError> {
+        let archive = self.archive;
+        buckets::put_before_keys(&self.auth, archive.part(), sink)?;
+        sink.bucket("key");
+        match &self.runs {
+            Ok(runs) => runs.merge(parts, &mut |revision, size_bytes, record| {
+                sink.add(&base_key(revision), size_bytes, &mut |into| {
+                    into.extend_from_slice(record)
+                })
+            })?,
+            Err(_) => archive.put_base_by_places(sink, parts)?,
+        }
+        for (key, record) in &self.first_changes {
+            put(sink, key.to_bytes(), record)?;
+        }
+        archive.scan(&mut self.rest.clone(), &mut |found, _| {
+            if let Found::Version(version) = found {
+                let (key, record) = (RecordKey::of(&version), Record::of(&version));
+                sink.add(&key.to_bytes(), record.size_bytes(), &mut |into| {
+                    record.write(into)
+                })?;
+            }
+            Ok(ControlFlow::Continue(()))
+        })?;
+        if self.has_v2 {
+            let mut rows = Rows::default();
+            archive.scan(&mut Pass::default(), &mut |found, _| match found {
+                Found::Row {
+                    table: TABLE_V2,
+                    bytes,
+                } => rows.put(bytes, sink).map(ControlFlow::Continue),
+                Found::Version(_) => Ok(ControlFlow::Break(())),
+                _ => Ok(ControlFlow::Continue(())),
+            })?;
+        }
+        let origin = &archive.origin;
+        buckets::put_after_keys(&self.leases, origin.mark.floor, Some(origin.id()), sink)
+    }
+}
+
+/// Returns the key of a base version, which is never a deletion.
+fn base_key(revision: Revision) -> impl Deref<Target = [u8]> {
+    RecordKey {
+        revision,
+        is_tombstone: false,
+    }
+    .to_bytes()
 }
 
 struct Measuring(Writer);

@@ -1,225 +1,147 @@
-//! etcd's hashes of a checkpoint: that of the history up to a revision, and that of all buckets.
+//! etcd's hashes: that of the history up to a revision, and that of all buckets.
 //!
-//! etcd hashes the history as a compaction at the wanted revision would leave it. Of the versions that the last compaction
-//! has kept, only those count that are still the newest of their key at that revision. One more rule is an accident of
-//! etcd's: if no key exists at the revision, all of them count.
+//! Both are a CRC-32C over records in the order of their revisions. Checksums can be joined, so a kept version leaves only
+//! its revision, size and checksum to be sorted. [`Hashed`] says which versions count.
 
-use std::ops::ControlFlow;
-
-use kontiki_engine::base::checksum::Crc32c;
-use kontiki_engine::checkpoint::scan::Found;
+use kontiki_engine::base::LeaseId;
+use kontiki_engine::base::checksum::{crc32c, crc32c_joined};
+use kontiki_engine::keyspace::leases::StoredLease;
 use kontiki_engine::keyspace::state::StateVersion;
-use xxhash_rust::xxh3::xxh3_64;
+use kontiki_engine::keyspace::version_scan::{Batch, Hashed, ScanScope};
 
-use super::ReadAt;
-use super::export::{Archive, ExportError, Parts, Sink};
-use super::order::{Entry, Lowest};
+use super::buckets::{self, Sink};
+use super::export::ExportError;
+use super::order::Lowest;
 use super::records::{Record, RecordKey};
+use super::v2::Rows;
 
-/// A hash cannot be computed.
-#[derive(Debug, thiserror::Error)]
-pub enum HashError {
-    /// The revision is below the compacted one.
-    #[error("the revision has been compacted")]
-    Compacted,
-    /// The revision is above that of the checkpoint.
-    #[error("the revision is a future revision")]
-    FutureRevision,
-    /// The checkpoint cannot be read.
-    #[error(transparent)]
-    Export(#[from] ExportError),
-}
-
-/// Hash of the history.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct HistoryHash {
-    /// The hash.
-    pub hash: u32,
-    /// Revision of the last compaction; -1 if there was none.
-    pub compacted: i64,
-    /// Last revision that is in the hash.
-    pub revision: i64,
-}
-
-struct Hasher {
-    crc: Crc32c,
+/// Hash of the batches of one scan.
+pub struct Hasher {
+    scope: ScanScope,
+    /// Checksum and size of each kept version of this round.
+    sorted: Lowest<(u32, u32)>,
+    kept: Checksum,
+    changes: Checksum,
+    leases: Vec<(LeaseId, StoredLease)>,
     record: Vec<u8>,
 }
 
+/// Checksum of a series of records.
+#[derive(Clone, Copy, Default)]
+struct Checksum {
+    crc: u32,
+    size_bytes: u64,
+}
+
 impl Hasher {
-    fn new() -> Hasher {
+    /// Returns the memory that a hash takes for sorting.
+    #[must_use]
+    pub fn sort_bytes(scope: &ScanScope, bytes_max: u64) -> u64 {
+        Lowest::<(u32, u32)>::size_bytes(scope.key_count as u64, bytes_max)
+    }
+
+    #[must_use]
+    pub fn new(scope: ScanScope, sort_bytes: u64) -> Hasher {
         Hasher {
-            crc: Crc32c::new(),
+            scope,
+            sorted: Lowest::new(sort_bytes),
+            kept: Checksum::default(),
+            changes: Checksum::default(),
+            leases: Vec::new(),
             record: Vec::new(),
         }
     }
 
-    fn version(&mut self, version: &StateVersion<'_>) {
-        self.record.clear();
-        Record::of(version).write(&mut self.record);
-        self.crc.update(&RecordKey::of(version).to_bytes());
-        self.crc.update(&self.record);
-    }
-}
-
-impl<R: ReadAt + ?Sized> Archive<'_, R> {
-    /// Hashes the history up to a revision; zero for the newest.
-    ///
-    /// # Errors
-    /// [`HashError`].
-    pub fn hash_history(&self, revision: i64) -> Result<HistoryHash, HashError> {
-        let mark = self.origin().mark;
-        let wanted = if revision == 0 {
-            mark.revision
-        } else {
-            revision
-        };
-        if revision > 0 && revision < mark.floor {
-            return Err(HashError::Compacted);
-        }
-        if wanted > mark.revision {
-            return Err(HashError::FutureRevision);
-        }
-        let mut hasher = Hasher::new();
-        hasher.crc.update(b"key");
-        if wanted > 0 {
-            self.hash_kept(wanted, &mut hasher)?;
-            self.hash_since_compaction(wanted, &mut hasher)?;
-        }
-        Ok(HistoryHash {
-            hash: hasher.crc.finish(),
-            compacted: mark.floor,
-            revision: wanted,
-        })
+    /// Returns the memory of the leases so far.
+    #[must_use]
+    pub fn lease_bytes(&self) -> usize {
+        self.leases.capacity() * size_of::<(LeaseId, StoredLease)>()
     }
 
-    /// Hashes the versions that the last compaction has kept, as far as they are the newest at `wanted`.
-    fn hash_kept(&self, wanted: i64, hasher: &mut Hasher) -> Result<(), ExportError> {
-        let compacted = self.origin().mark.floor;
-        let mut last = None;
-        loop {
-            let mut kept = Lowest::new(last, self.versions_max);
-            // By the hashes of their keys, once all of them were seen.
-            let mut entries: Vec<(Entry, bool)> = Vec::new();
-            let mut live_count = 0_u64;
-            self.scan(&mut |found, place| {
-                let Found::Version(version) = found else {
-                    return Ok(ControlFlow::Continue(()));
-                };
-                let main = version.revision.main;
-                if main > wanted {
-                    return Ok(ControlFlow::Break(()));
-                }
-                let is_tombstone = version.create == 0;
-                if main <= compacted {
-                    if !is_tombstone {
-                        live_count += 1;
-                        let record_bytes = Record::of(&version).size_bytes();
-                        kept.offer(Entry {
-                            key_hash: xxh3_64(version.key),
-                            ..Entry::new(&version, place, record_bytes)
-                        });
-                    }
-                    return Ok(ControlFlow::Continue(()));
-                }
-                if entries.is_empty() {
-                    entries = by_key(&mut kept);
-                }
-                live_count += u64::from(version.version == 1);
-                live_count -= u64::from(is_tombstone);
-                let hash = xxh3_64(version.key);
-                let at = entries.binary_search_by_key(&hash, |(entry, _)| entry.key_hash);
-                if let Ok(at) = at {
-                    entries[at].1 = true;
-                }
-                Ok(ControlFlow::Continue(()))
-            })?;
-            if entries.is_empty() {
-                entries = by_key(&mut kept);
-            }
-            entries.sort_unstable();
-            for (entry, is_superseded) in entries {
-                last = Some(entry.revision);
-                if is_superseded && live_count > 0 {
-                    continue;
-                }
-                self.show(&entry, Parts::Everything, &mut |shown| {
-                    if let Some(version) = &shown.version {
-                        hasher.version(version);
-                    }
-                    Ok(())
-                })?;
-            }
-            if !kept.is_cut() {
-                return Ok(());
-            }
+    pub fn add(&mut self, batch: &Batch) {
+        let record = &mut self.record;
+        record.clear();
+        batch.changes().for_each(|change| write(&change, record));
+        self.changes.add_bytes(record);
+        self.leases.extend(&batch.leases);
+        for version in batch.kept() {
+            self.sorted.offer(version.revision, || {
+                record.clear();
+                write(&version, record);
+                (
+                    crc32c(record),
+                    u32::try_from(record.len()).expect("a version is far below 4 GiB"),
+                )
+            });
         }
     }
 
-    /// Hashes all versions after the last compaction.
-    fn hash_since_compaction(&self, wanted: i64, hasher: &mut Hasher) -> Result<(), ExportError> {
-        let compacted = self.origin().mark.floor;
-        self.scan(&mut |found, _| {
-            let Found::Version(version) = found else {
-                return Ok(ControlFlow::Continue(()));
-            };
-            if version.revision.main > wanted {
-                return Ok(ControlFlow::Break(()));
-            }
-            if version.revision.main > compacted {
-                hasher.version(&version);
-            }
-            Ok(ControlFlow::Continue(()))
-        })
+    /// Takes the end of the scan. Returns the hash, or `None` if the scan must repeat its kept versions.
+    pub fn end_round(&mut self) -> Option<u32> {
+        let (has_more, sorted) = self.sorted.end_round();
+        for (_, (crc, size_bytes)) in sorted {
+            self.kept.join(Checksum {
+                crc,
+                size_bytes: size_bytes.into(),
+            });
+        }
+        (!has_more).then(|| self.finish().expect("a checksum takes everything"))
     }
 
-    /// Hashes all buckets, but for what differs between members.
-    ///
-    /// # Errors
-    /// [`ExportError`].
-    pub fn hash_buckets(&self) -> Result<u32, ExportError> {
-        let mut buckets = Buckets {
-            hasher: Hasher::new(),
-            is_meta: false,
-        };
-        self.put_buckets(&mut buckets, Parts::Everything)?;
-        Ok(buckets.hasher.crc.finish())
+    fn finish(&mut self) -> Result<u32, ExportError> {
+        let mut all = Checksum::default();
+        let is_whole = self.scope.hashed == Hashed::Everything;
+        if is_whole {
+            buckets::put_before_keys(&self.scope.auth, None, &mut all)?;
+        }
+        all.bucket("key");
+        all.join(self.kept);
+        all.join(self.changes);
+        if is_whole {
+            let mut rows = Rows::default();
+            for (_, item) in self.scope.v2.take().into_iter().flatten() {
+                rows.put(&item.to_row(), &mut all)?;
+            }
+            buckets::sort_leases(&mut self.leases);
+            buckets::put_after_keys(&self.leases, self.scope.floor, None, &mut all)?;
+        }
+        Ok(all.crc)
     }
 }
 
-fn by_key(kept: &mut Lowest) -> Vec<(Entry, bool)> {
-    let mut entries: Vec<(Entry, bool)> =
-        kept.take().into_iter().map(|kept| (kept, false)).collect();
-    entries.sort_unstable_by_key(|(entry, _)| entry.key_hash);
-    entries
+fn write(version: &StateVersion<'_>, into: &mut Vec<u8>) {
+    into.extend_from_slice(&RecordKey::of(version).to_bytes());
+    Record::of(version).write(into);
 }
 
-struct Buckets {
-    hasher: Hasher,
-    is_meta: bool,
+impl Checksum {
+    fn join(&mut self, next: Checksum) {
+        self.crc = crc32c_joined(self.crc, next.crc, next.size_bytes);
+        self.size_bytes += next.size_bytes;
+    }
+
+    fn add_bytes(&mut self, bytes: &[u8]) {
+        self.join(Checksum {
+            crc: crc32c(bytes),
+            size_bytes: bytes.len() as u64,
+        });
+    }
 }
 
-impl Sink for Buckets {
+impl Sink for Checksum {
     fn bucket(&mut self, name: &str) {
-        self.is_meta = name == "meta";
-        self.hasher.crc.update(name.as_bytes());
+        self.add_bytes(name.as_bytes());
     }
 
     fn add(
         &mut self,
         key: &[u8],
-        _value_bytes: usize,
+        _: usize,
         value: &mut dyn FnMut(&mut Vec<u8>),
     ) -> Result<(), ExportError> {
-        let varies = [&b"consistent_index"[..], b"term"];
-        if self.is_meta && varies.contains(&key) {
-            return Ok(());
-        }
-        let Hasher { crc, record } = &mut self.hasher;
-        record.clear();
-        value(record);
-        crc.update(key);
-        crc.update(record);
+        let mut bytes = key.to_vec();
+        value(&mut bytes);
+        self.add_bytes(&bytes);
         Ok(())
     }
 }

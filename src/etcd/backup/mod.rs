@@ -6,19 +6,21 @@
 //!
 //! ```text
 //! checkpoint -> export -> bbolt::Writer -> snapshot        snapshot -> bbolt::File -> import -> keyspace
-//!                  |
-//!                  +---> hash
+//! keyspace   -> hash
 //! ```
 
 pub mod auth;
 pub mod bbolt;
+mod buckets;
 pub mod check;
+pub mod digest;
 pub mod export;
 pub mod hash;
 pub mod import;
 mod order;
 pub mod part;
 pub mod records;
+pub mod runs;
 #[cfg(test)]
 mod tests;
 mod v2;

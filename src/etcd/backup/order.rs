@@ -1,82 +1,61 @@
-//! Base versions of a checkpoint in the order of their revisions.
+//! Small facts about versions in the order of their revisions, in bounded memory.
 //!
-//! A checkpoint has them in the order of their keys, etcd in that of their revisions. There may be more than memory
-//! holds, so each round takes the lowest revisions above those of the round before.
+//! A state has its kept versions in the order of their keys, etcd in that of their revisions. If there are more than memory
+//! holds, each round takes the lowest revisions above those of the round before.
 
-use std::collections::BinaryHeap;
-
-use kontiki_engine::checkpoint::scan::{Place, version_bytes};
 use kontiki_engine::keyspace::revision::Revision;
-use kontiki_engine::keyspace::state::StateVersion;
 
-/// Place of a version in the checkpoint. Revisions differ, so the order is that of the first field.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Entry {
-    pub(super) revision: Revision,
-    pub(super) place: Place,
-    /// Bytes of the item in the checkpoint.
-    pub(super) item_bytes: u32,
-    /// Bytes of the record in etcd's bucket.
-    pub(super) record_bytes: u32,
-    /// Hash of the key, for [`super::hash`].
-    pub(super) key_hash: u64,
-}
-
-impl Entry {
-    pub(super) fn new(version: &StateVersion<'_>, place: Place, record_bytes: usize) -> Entry {
-        let size = |bytes: usize| u32::try_from(bytes).expect("a version is far below 4 GiB");
-        Entry {
-            revision: version.revision,
-            place,
-            item_bytes: size(version_bytes(version)),
-            record_bytes: size(record_bytes),
-            key_hash: 0,
-        }
-    }
-}
-
-/// The entries with the lowest revisions above a given one.
-pub(super) struct Lowest {
-    after: Option<Revision>,
+pub(super) struct Lowest<T> {
+    /// First revision of this round.
+    from: Revision,
+    /// First revision that is left to the next round.
+    until: Option<Revision>,
     count_max: usize,
-    /// The highest is on top.
-    entries: BinaryHeap<Entry>,
-    /// Whether some had no room.
-    is_cut: bool,
+    entries: Vec<(Revision, T)>,
 }
 
-impl Lowest {
-    pub(super) fn new(after: Option<Revision>, count_max: usize) -> Lowest {
+impl<T> Lowest<T> {
+    /// Returns the memory that sorts `count` entries in one round, or else `bytes_max`.
+    pub(super) fn size_bytes(count: u64, bytes_max: u64) -> u64 {
+        count
+            .saturating_mul(size_of::<(Revision, T)>() as u64)
+            .min(bytes_max)
+    }
+
+    pub(super) fn new(size_bytes: u64) -> Lowest<T> {
+        let count_max = (size_bytes as usize / size_of::<(Revision, T)>()).max(2);
         Lowest {
-            after,
+            from: Revision::default(),
+            until: None,
             count_max,
-            entries: BinaryHeap::new(),
-            is_cut: false,
+            entries: Vec::with_capacity(count_max),
         }
     }
 
-    pub(super) fn offer(&mut self, entry: Entry) {
-        if self.after.is_some_and(|after| entry.revision <= after) {
-            return;
+    /// Adds an entry if it belongs to this round. Revisions must differ.
+    pub(super) fn offer(&mut self, revision: Revision, entry: impl FnOnce() -> T) {
+        if self.wants(revision) && self.entries.len() == self.count_max {
+            let kept = self.count_max * 3 / 4;
+            let (_, first_left, _) = self
+                .entries
+                .select_nth_unstable_by_key(kept, |entry| entry.0);
+            self.until = Some(first_left.0);
+            self.entries.truncate(kept);
         }
-        if self.entries.len() < self.count_max {
-            return self.entries.push(entry);
-        }
-        self.is_cut = true;
-        if let Some(mut highest) = self.entries.peek_mut()
-            && entry < *highest
-        {
-            *highest = entry;
+        if self.wants(revision) {
+            self.entries.push((revision, entry()));
         }
     }
 
-    /// Whether a further round is needed.
-    pub(super) fn is_cut(&self) -> bool {
-        self.is_cut
+    /// Ends a round. Returns whether a further one is needed, and the entries in their order.
+    pub(super) fn end_round(&mut self) -> (bool, impl Iterator<Item = (Revision, T)>) {
+        self.entries.sort_unstable_by_key(|entry| entry.0);
+        let until = self.until.take();
+        self.from = until.unwrap_or_default();
+        (until.is_some(), self.entries.drain(..))
     }
 
-    /// Takes the entries out, in their order.
-    pub(super) fn take(&mut self) -> Vec<Entry> {
-        std::mem::take(&mut self.entries).into_sorted_vec()
+    fn wants(&self, revision: Revision) -> bool {
+        self.from <= revision && self.until.is_none_or(|until| revision < until)
     }
 }

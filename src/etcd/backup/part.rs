@@ -7,7 +7,8 @@ use kontiki_engine::base::limits::SHARDS_MAX;
 
 use super::ReadAt;
 use super::bbolt::{File, FileError};
-use super::export::{ExportError, Sink, put};
+use super::buckets::{Sink, put};
+use super::export::ExportError;
 
 /// Key of the mark. Its value is the shard and the number of shards, such as `0/3`.
 const KEY: &[u8] = b"kontikiShard";

@@ -1,7 +1,11 @@
 //! From a keyspace to a snapshot and back, and hashes beside a slow computation by etcd's rules.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::io;
 use std::ops::ControlFlow;
+use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use kontiki_engine::base::checksum::Crc32c;
@@ -10,15 +14,20 @@ use kontiki_engine::base::{ClusterId, Index, ShardId, Term};
 use kontiki_engine::checkpoint::{Origin, Writer};
 use kontiki_engine::keyspace::Keyspace;
 use kontiki_engine::keyspace::apply::ApplyJob;
+use kontiki_engine::keyspace::cursor::CursorEnded;
 use kontiki_engine::keyspace::effects::Effect;
+use kontiki_engine::keyspace::request::KeyspaceError;
 use kontiki_engine::keyspace::state::StateWalk;
 use kontiki_engine::keyspace::steps::Steps;
+use kontiki_engine::keyspace::version_scan::{Hashed, ScanJob, VersionScan};
 
+use super::ReadAt;
 use super::bbolt::File;
-use super::export::Archive;
-use super::hash::HashError;
+use super::export::{Archive, ExportError};
+use super::hash::Hasher;
 use super::import::{ImportError, import};
 use super::records::{Record, RecordKey};
+use super::runs::{NewScratch, Scratch};
 
 fn put(key: &str, value_bytes: usize, lease: i64) -> Effect {
     Effect::Put {
@@ -37,21 +46,31 @@ fn delete(key: &str) -> Effect {
 
 fn keyspace(entries: &[Vec<Effect>]) -> Keyspace {
     let mut keyspace = Keyspace::new();
-    for (effects, index) in entries.iter().zip(1..) {
-        let bytes = rkyv::to_bytes::<rkyv::rancor::Error>(effects).expect("memory suffices");
-        let archived = rkyv::access::<rkyv::Archived<Vec<Effect>>, rkyv::rancor::Error>(&bytes);
-        let applied = ApplyJob::replay(&mut keyspace, Index(index)).run(
-            &mut keyspace,
-            archived.expect("just archived"),
-            &mut Steps::new(100_000),
-        );
-        assert!(applied.is_some());
-        keyspace.commit(Index(index));
-    }
+    entries
+        .iter()
+        .for_each(|effects| apply(&mut keyspace, effects.clone()));
     keyspace
 }
 
+fn apply(keyspace: &mut Keyspace, effects: Vec<Effect>) {
+    let bytes = rkyv::to_bytes::<rkyv::rancor::Error>(&effects).expect("memory suffices");
+    let archived = rkyv::access::<rkyv::Archived<Vec<Effect>>, rkyv::rancor::Error>(&bytes);
+    let index = keyspace.applied_index().next();
+    let applied = ApplyJob::replay(keyspace, index).run(
+        keyspace,
+        archived.expect("just archived"),
+        &mut Steps::new(100_000),
+    );
+    assert!(applied.is_some());
+    keyspace.commit(index);
+}
+
 fn checkpoint(keyspace: &mut Keyspace) -> Vec<u8> {
+    checkpoint_with(keyspace, |_| {})
+}
+
+/// Calls `between` after each slice.
+fn checkpoint_with(keyspace: &mut Keyspace, mut between: impl FnMut(&mut Keyspace)) -> Vec<u8> {
     let walk = StateWalk::new(keyspace);
     let origin = Origin {
         cluster: ClusterId(1),
@@ -65,26 +84,91 @@ fn checkpoint(keyspace: &mut Keyspace) -> Vec<u8> {
         if let Some(block) = writer.next_block(keyspace, &mut Steps::new(100)) {
             file.extend_from_slice(&block.bytes);
         }
+        between(keyspace);
     }
     file
 }
 
-fn archive(checkpoint: &[u8], versions_max: usize) -> Archive<'_, [u8]> {
-    let mut archive = Archive::open(checkpoint, checkpoint.len() as u64).expect("a checkpoint");
-    archive.versions_max = versions_max;
-    archive
+/// File that counts its reads and their bytes.
+#[derive(Default)]
+struct Counted {
+    bytes: Vec<u8>,
+    reads: Rc<Cell<[usize; 2]>>,
+    /// Flips this byte of a temporary file.
+    damaged_at: Option<usize>,
 }
 
-fn snapshot(archive: &Archive<'_, [u8]>) -> Vec<u8> {
-    let layout = archive.measure().expect("whole");
-    let mut file = Vec::new();
-    let mut send = |ready: &mut Vec<u8>| {
+impl ReadAt for Counted {
+    fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
+        self.reads
+            .update(|[count, bytes]| [count + 1, bytes + into.len()]);
+        self.bytes.read_at(offset, into)
+    }
+}
+
+impl Scratch for Counted {
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.bytes.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn finish(&mut self) -> io::Result<()> {
+        if let Some(at) = self.damaged_at {
+            self.bytes[at] ^= 1;
+        }
+        Ok(())
+    }
+}
+
+fn no_scratch(_: u64) -> io::Result<Box<dyn Scratch>> {
+    Err(io::ErrorKind::StorageFull.into())
+}
+
+fn export(
+    checkpoint: &(impl ReadAt + ?Sized),
+    size: usize,
+    sort_bytes: u64,
+    scratch: NewScratch<'_>,
+) -> Result<Vec<u8>, ExportError> {
+    let archive = Archive::open(checkpoint, size as u64)?.sorting(sort_bytes);
+    let (snapshot, mut file) = (archive.snapshot(scratch)?, Vec::new());
+    snapshot.write(&mut |ready| {
         file.append(ready);
         ControlFlow::Continue(())
-    };
-    archive.write(layout, &mut send).expect("whole");
-    assert_eq!(file.len() as u64, layout.size_bytes());
-    file
+    })?;
+    assert_eq!(file.len() as u64, snapshot.size_bytes());
+    Ok(file)
+}
+
+fn snapshot(keyspace: &mut Keyspace) -> Vec<u8> {
+    let checkpoint = checkpoint(keyspace);
+    export(&checkpoint[..], checkpoint.len(), u64::MAX, &no_scratch).expect("whole")
+}
+
+/// Hashes in short slices, and in rounds of a few versions. `between` runs before each slice.
+fn hash(
+    keyspace: &mut Keyspace,
+    hashed: Hashed,
+    mut between: impl FnMut(&mut Keyspace),
+) -> Result<u32, CursorEnded> {
+    let (scope, mut scan) = VersionScan::begin(keyspace, hashed, Arc::default()).expect("readable");
+    let mut hasher = Hasher::new(scope, 100);
+    loop {
+        let mut job = ScanJob::new(scan);
+        let batch;
+        (batch, scan) = loop {
+            between(keyspace);
+            if let Some(result) = job.run(keyspace, &mut Steps::new(20)) {
+                break result?;
+            }
+        };
+        hasher.add(&batch);
+        match scan.is_done().then(|| hasher.end_round()) {
+            Some(Some(hash)) => return Ok(hash),
+            Some(None) => scan.repeat_kept(),
+            None => {}
+        }
+    }
 }
 
 fn restore(snapshot: &[u8], index: Index, bump: i64) -> Result<Keyspace, ImportError> {
@@ -130,17 +214,73 @@ fn workload(seed: u64, compactions: &[u64]) -> Vec<Vec<Effect>> {
     entries
 }
 
-/// Goal: a snapshot that is restored gives the same snapshot again, however few versions are put in order at a time.
+/// Goal: a snapshot is the same in little memory, with and without a temporary file, and after a restore.
 #[test]
 fn there_and_back() {
     for (seed, compactions) in [(1, &[][..]), (2, &[50]), (3, &[20, 99]), (4, &[0, 60])] {
-        let checkpoint = checkpoint(&mut keyspace(&workload(seed, compactions)));
-        let first = archive(&checkpoint, 1_000);
-        let file = snapshot(&first);
-        assert!(snapshot(&archive(&checkpoint, 3)) == file, "seed {seed}");
-        let mut restored = restore(&file, first.origin().mark.index, 0).expect("restored");
-        let again = self::checkpoint(&mut restored);
-        assert!(snapshot(&archive(&again, 1_000)) == file, "seed {seed}");
+        let mut keyspace = keyspace(&workload(seed, compactions));
+        let (checkpoint, file) = (checkpoint(&mut keyspace), snapshot(&mut keyspace));
+        for scratch in [&no_scratch as NewScratch<'_>, &|_| {
+            Ok(Box::new(Counted::default()))
+        }] {
+            let small = export(&checkpoint[..], checkpoint.len(), 200, scratch);
+            assert!(small.expect("whole") == file, "seed {seed}");
+        }
+        let mut restored = restore(&file, keyspace.committed_index(), 0).expect("restored");
+        assert!(snapshot(&mut restored) == file, "seed {seed}");
+    }
+}
+
+/// Returns a compacted keyspace whose revisions are not in the order of its keys.
+fn shuffled(key_count: u64) -> Keyspace {
+    let key = |number: u64| format!("{:x}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    let entry =
+        |first| Vec::from_iter((first..first + 100).map(|number| put(&key(number), 256, 0)));
+    let mut keyspace = keyspace(&Vec::from_iter((0..key_count).step_by(100).map(entry)));
+    let revision = keyspace.committed_revision();
+    apply(&mut keyspace, vec![Effect::Compact { revision }]);
+    keyspace
+}
+
+/// Goal: at any size above the memory for sorting, reads are large, and add up to a few times the checkpoint.
+#[test]
+fn reads_are_large_and_linear() {
+    for key_count in [20_000, 80_000] {
+        let mut keyspace = shuffled(key_count);
+        let file = Counted {
+            bytes: checkpoint(&mut keyspace),
+            ..Counted::default()
+        };
+        let scratch = |_| {
+            Ok(Box::new(Counted {
+                reads: Rc::clone(&file.reads),
+                ..Counted::default()
+            }) as _)
+        };
+        let sorted = export(&file, file.bytes.len(), 3 << 20, &scratch).expect("whole");
+        let [count, bytes] = file.reads.get();
+        assert!(bytes / count >= 256 << 10, "{bytes} bytes in {count} reads");
+        assert!(
+            bytes > 3 * file.bytes.len() / 2 && bytes <= 3 * file.bytes.len(),
+            "{bytes} bytes"
+        );
+        assert!(sorted == snapshot(&mut keyspace));
+    }
+}
+
+/// Goal: a damaged byte of the temporary file gives an error and no snapshot.
+#[test]
+fn damaged_scratch() {
+    let checkpoint = checkpoint(&mut shuffled(300));
+    for at in (0..50_000).step_by(499) {
+        let scratch = |_| {
+            Ok(Box::new(Counted {
+                damaged_at: Some(at),
+                ..Counted::default()
+            }) as _)
+        };
+        let result = export(&checkpoint[..], checkpoint.len(), 4_000, &scratch);
+        assert!(matches!(result, Err(ExportError::Scratch(_))), "byte {at}");
     }
 }
 
@@ -149,10 +289,8 @@ fn there_and_back() {
 fn raised_revision() {
     let mut keyspace = keyspace(&workload(5, &[40]));
     let live = |keyspace: &mut Keyspace| {
-        let checkpoint = checkpoint(keyspace);
-        let mark = archive(&checkpoint, 9).origin().mark;
         let mut live = BTreeMap::new();
-        let snapshot = snapshot(&archive(&checkpoint, 9));
+        let snapshot = snapshot(keyspace);
         let file = File::open(&snapshot[..], snapshot.len() as u64).expect("a snapshot");
         let mut each = |key: &[u8], record: &[u8]| -> Result<(), ImportError> {
             let record = Record::parse(record).expect("a record");
@@ -163,7 +301,12 @@ fn raised_revision() {
             Ok(())
         };
         assert!(file.bucket("key", &mut each).expect("readable"));
-        (live, mark.revision, mark.floor, snapshot)
+        (
+            live,
+            keyspace.committed_revision(),
+            keyspace.compacted_revision(),
+            snapshot,
+        )
     };
     let (before, revision, _, snapshot) = live(&mut keyspace);
     let mut raised = restore(&snapshot, Index(2), 1_000).expect("restored");
@@ -220,26 +363,98 @@ fn history_hashes() {
         range_end: Bytes::from_static(b"\0"),
     };
     emptied.push(vec![all]);
-    for entries in [workload(7, &[]), workload(8, &[10, 70]), emptied] {
-        let checkpoint = checkpoint(&mut keyspace(&entries));
-        let few = archive(&checkpoint, 4);
-        let mark = few.origin().mark;
-        let snapshot = snapshot(&few);
-        for revision in mark.floor.max(1)..=mark.revision {
-            let hash = few.hash_history(revision).expect("readable");
-            assert_eq!((hash.revision, hash.compacted), (revision, mark.floor));
-            let expected = etcd_hash(&snapshot, mark.floor, revision);
-            assert_eq!(hash.hash, expected, "revision {revision}");
+    let raised = restore(
+        &snapshot(&mut keyspace(&workload(5, &[40]))),
+        Index(2),
+        1_000,
+    )
+    .expect("restored");
+    let others =
+        [workload(7, &[]), workload(8, &[10, 70]), emptied].map(|entries| keyspace(&entries));
+    for mut keyspace in others.into_iter().chain([raised]) {
+        let (floor, newest) = (keyspace.compacted_revision(), keyspace.committed_revision());
+        let snapshot = snapshot(&mut keyspace);
+        for revision in (floor.max(1)..=newest).chain([0]) {
+            let expected = etcd_hash(
+                &snapshot,
+                floor,
+                if revision == 0 { newest } else { revision },
+            );
+            assert_eq!(
+                hash(&mut keyspace, Hashed::History(revision), |_| {}),
+                Ok(expected),
+                "revision {revision}"
+            );
         }
-        let newest = few.hash_history(0).expect("readable");
-        assert_eq!(Ok(newest), few.hash_history(mark.revision).map_err(drop));
-        let future = few.hash_history(mark.revision + 1);
-        assert!(matches!(future, Err(HashError::FutureRevision)));
-        if mark.floor > 1 {
-            let compacted = few.hash_history(mark.floor - 1);
-            assert!(matches!(compacted, Err(HashError::Compacted)));
-        }
+        let error = |revision| {
+            VersionScan::begin(&keyspace, Hashed::History(revision), Arc::default()).err()
+        };
+        assert_eq!(error(newest + 1), Some(KeyspaceError::FutureRevision));
+        assert_eq!(
+            error(floor - 1),
+            (floor > 1).then_some(KeyspaceError::Compacted)
+        );
     }
+}
+
+/// Overwrites and deletes keys, compacts, and frees what it can.
+fn churn(keyspace: &mut Keyspace) {
+    let number = keyspace.committed_revision() % 12;
+    apply(
+        keyspace,
+        vec![put(&format!("other-{number}"), 5, 0), put("new", 1, 0)],
+    );
+    apply(
+        keyspace,
+        vec![put(&format!("key-{number}"), 5, 0), delete("new")],
+    );
+    let revision = keyspace.committed_revision();
+    apply(keyspace, vec![Effect::Compact { revision }]);
+    while keyspace.reclaim(&mut Steps::new(1_000)) {}
+}
+
+/// Goal: writes and compactions during a hash do not change it. If a full member ends its pin, the hash says so.
+#[test]
+fn hashes_beside_writes() {
+    for hashed in [Hashed::History(0), Hashed::History(80), Hashed::Everything] {
+        let mut keyspace = keyspace(&workload(8, &[10, 70]));
+        let quiet = hash(&mut keyspace, hashed, |_| {});
+        assert_eq!(hash(&mut keyspace, hashed, churn), quiet);
+        let ended = hash(&mut keyspace, Hashed::History(0), |keyspace| {
+            churn(keyspace);
+            keyspace.end_compacted_cursors();
+        });
+        assert_eq!(ended, Err(CursorEnded::Compacted));
+    }
+}
+
+/// Goal: the hash of everything is that of a snapshot's buckets. It leaves a checkpoint intact that is writing its leases.
+#[test]
+fn hash_of_everything_beside_a_checkpoint() {
+    let mut keyspace = keyspace(&workload(3, &[20, 60]));
+    apply(
+        &mut keyspace,
+        Vec::from_iter((1..500).map(|id| Effect::GrantLease {
+            id,
+            ttl_seconds: id,
+        })),
+    );
+    let (snapshot, mut crc) = (snapshot(&mut keyspace), Crc32c::new());
+    let file = File::open(&snapshot[..], snapshot.len() as u64).expect("a snapshot");
+    for name in file.bucket_names().expect("readable") {
+        crc.update(name.as_bytes());
+        let mut each = |key: &[u8], value: &[u8]| -> Result<(), ImportError> {
+            if !matches!(key, b"consistent_index" | b"term") {
+                crc.update(&[key, value].concat());
+            }
+            Ok(())
+        };
+        file.bucket(&name, &mut each).expect("readable");
+    }
+    let disturbed = checkpoint_with(&mut keyspace, |keyspace| {
+        assert_eq!(hash(keyspace, Hashed::Everything, |_| {}), Ok(crc.finish()));
+    });
+    assert!(disturbed == checkpoint(&mut keyspace));
 }
 
 /// Goal: a checkpoint with a damaged byte gives an error and no snapshot.
@@ -249,7 +464,9 @@ fn damaged_checkpoint() {
     for at in (0..good.len()).step_by(good.len() / 97) {
         let mut bad = good.clone();
         bad[at] ^= 1;
-        let measured = Archive::open(&bad[..], bad.len() as u64).map(|bad| bad.measure());
-        assert!(!matches!(measured, Ok(Ok(_))), "byte {at}");
+        assert!(
+            export(&bad[..], bad.len(), u64::MAX, &no_scratch).is_err(),
+            "byte {at}"
+        );
     }
 }

@@ -1,42 +1,28 @@
 //! The store of the v2 API in a snapshot: a bucket that etcd ignores, with the rows of the checkpoint in their order.
 
-use std::ops::ControlFlow;
-
-use kontiki_engine::checkpoint::TABLE_V2;
-use kontiki_engine::checkpoint::scan::Found;
 use kontiki_engine::keyspace::v2::Store;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::ReadAt;
 use super::bbolt::File;
-use super::export::{Archive, ExportError, Sink, put};
+use super::buckets::{Sink, put};
+use super::export::ExportError;
 use super::import::{ImportError, damaged};
 
 const BUCKET: &str = "kontikiV2";
 
-/// Adds the bucket, if the store has ever changed.
-pub(super) fn export<R: ReadAt + ?Sized>(
-    archive: &Archive<'_, R>,
-    sink: &mut impl Sink,
-) -> Result<(), ExportError> {
-    let mut count = 0_u64;
-    archive.scan(&mut |found, _| {
-        match found {
-            Found::Row {
-                table: TABLE_V2,
-                bytes,
-            } => {
-                if count == 0 {
-                    sink.bucket(BUCKET);
-                }
-                put(sink, count.to_be_bytes(), bytes)?;
-                count += 1;
-            }
-            Found::Version(_) => return Ok(ControlFlow::Break(())),
-            Found::Origin(_) | Found::Row { .. } => {}
+/// Number of the rows that a sink has. The first row begins the bucket.
+#[derive(Default)]
+pub(super) struct Rows(u64);
+
+impl Rows {
+    pub(super) fn put(&mut self, row: &[u8], sink: &mut impl Sink) -> Result<(), ExportError> {
+        if self.0 == 0 {
+            sink.bucket(BUCKET);
         }
-        Ok(ControlFlow::Continue(()))
-    })
+        self.0 += 1;
+        put(sink, (self.0 - 1).to_be_bytes(), row)
+    }
 }
 
 /// Returns the store of a file, and chains its rows into `digest`.

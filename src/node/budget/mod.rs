@@ -45,7 +45,7 @@ pub(crate) enum Share {
     Writes,
     /// Keys of large reads that are sorted by another field.
     Sorts,
-    /// Threads of snapshots and hashes. They never wait for room: their number and their sorts have limits.
+    /// Snapshots and hashes. They never wait for room: their number and their sorts have limits.
     Backups,
     /// Calls that wait for room in another share, with the bytes that have arrived.
     Waiting,

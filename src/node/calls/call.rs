@@ -9,7 +9,7 @@ use kontiki_engine::keyspace::request::RangeRequest;
 use kontiki_engine::shard::LeaderLoss;
 use kontiki_engine::shard::event::{Caller, Request};
 use kontiki_engine::shard::renewal_stream::RenewalStream;
-use kontiki_etcd::api::maintenance::Backup;
+use kontiki_etcd::api::maintenance::SnapshotRequest;
 use kontiki_etcd::api::method::{Method, Recipe, Shape};
 use kontiki_stalls::Stages;
 
@@ -194,8 +194,8 @@ pub(super) enum Question {
     Pages(RangeRequest),
     /// For a lock or an election.
     Recipe(Recipe),
-    /// For a snapshot or a hash.
-    Backup(Backup),
+    /// For a snapshot.
+    Backup(SnapshotRequest),
 }
 
 /// Call that waits for memory.
@@ -244,9 +244,9 @@ pub(super) struct RecipeCall {
     pub(super) is_cancelled: bool,
 }
 
-/// Snapshot or hash.
+/// Snapshot.
 pub(super) struct BackupCall {
-    pub(super) backup: Backup,
+    pub(super) request: SnapshotRequest,
     /// Its place among the backups of the member, until the thread has it.
     pub(super) running: Option<Running>,
     /// Messages of the thread. None while the shard was asked for a checkpoint.

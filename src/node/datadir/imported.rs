@@ -8,7 +8,7 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::Path;
 
-use sha2::{Digest as _, Sha256};
+use kontiki_etcd::backup::digest::FileDigest;
 
 use super::directory::{DirectoryError, check_readable, exists, explain};
 use super::identity;
@@ -70,9 +70,9 @@ pub fn finish(directory: &Path) -> Result<(), DirectoryError> {
 
 fn hash(directory: &Path) -> Result<Vec<u8>, DirectoryError> {
     let path = directory.join(ETCD_DATABASE);
-    let mut digest = Sha256::new();
+    let mut digest = FileDigest::default();
     File::open(&path)
         .and_then(|file| io::copy(&mut file.take(HASHED_BYTES), &mut digest))
         .map_err(|source| explain(&path, "read the file", source))?;
-    Ok(format!("{:x}\n", digest.finalize()).into_bytes())
+    Ok(format!("{digest}\n").into_bytes())
 }

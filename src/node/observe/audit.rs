@@ -182,7 +182,7 @@ impl PassedLine {
                 Kind::Login
             }
             _ if method.changes_users() => Kind::Admin,
-            Some(Call::Backup(_)) => Kind::Admin,
+            Some(Call::Snapshot(_) | Call::Recipe(Recipe::Hash(_))) => Kind::Admin,
             Some(Call::KeepAlive(_)) => Kind::Renewal,
             Some(Call::Recipe(Recipe::Leader(_) | Recipe::Observe(_))) => Kind::Read,
             // The source may have higher limits than this member.

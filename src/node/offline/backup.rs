@@ -13,15 +13,18 @@ use kontiki_engine::keyspace::state::StateWalk;
 use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::shard::held::Held;
 use kontiki_engine::shard::replay::Replayed;
+use kontiki_etcd::backup::digest::FileDigest;
 use kontiki_etcd::backup::export::Archive;
-use sha2::{Digest as _, Sha256};
 
 use super::member::{Member, OfflineError};
 use super::{Manifest, SavedShard};
 use crate::config::Config;
-use crate::datadir::checkpoint::PacedFile;
+use crate::datadir::checkpoint::{PacedFile, ScratchFile};
 use crate::datadir::partial::require_whole;
 use crate::datadir::private;
+
+/// Size of one write of a snapshot.
+const WRITE_BYTES: usize = 1 << 20;
 
 impl Manifest {
     /// Saves each shard of the stopped member of `config` in the empty `directory`, and returns the list of the files.
@@ -59,11 +62,18 @@ fn save(member: &Member, state: Replayed, path: &Path) -> io::Result<String> {
     let checkpoint = PacedFile(checkpoint);
     let archive = Archive::open(&checkpoint, size_bytes).map_err(io::Error::other)?;
     let archive = archive.of_shards(member.identity.prefixes.texts());
-    let layout = archive.measure().map_err(io::Error::other)?;
+    let scratch = |size_bytes| ScratchFile::create(&path.with_file_name("."), size_bytes);
+    let snapshot = archive.snapshot(&scratch).map_err(io::Error::other)?;
 
-    let (mut file, mut digest, mut written) = (private::create_new(path)?, Sha256::new(), Ok(()));
-    let exported = archive.write(layout, &mut |ready| {
-        digest.update(&ready);
+    let (mut file, mut digest, mut written) =
+        (private::create_new(path)?, FileDigest::default(), Ok(()));
+    let mut unwritten = snapshot.size_bytes();
+    let exported = snapshot.write(&mut |ready| {
+        if ready.len() < WRITE_BYTES && unwritten > ready.len() as u64 {
+            return ControlFlow::Continue(());
+        }
+        unwritten -= ready.len() as u64;
+        digest.update(ready);
         written = file.write_all(ready);
         ready.clear();
         match written {
@@ -72,10 +82,9 @@ fn save(member: &Member, state: Replayed, path: &Path) -> io::Result<String> {
         }
     });
     written.and(exported.map_err(io::Error::other))?;
-    let digest = digest.finalize();
-    file.write_all(&digest)?;
+    file.write_all(&digest.bytes())?;
     file.sync_all()?;
-    Ok(format!("{digest:x}"))
+    Ok(digest.to_string())
 }
 
 /// Writes the parts of a checkpoint that a snapshot is made of: keys, leases, users and roles.

@@ -20,10 +20,10 @@ use kontiki_engine::shard::event::Member;
 use kontiki_engine::shard::held::Held;
 use kontiki_engine::shard::replay::Replayed;
 use kontiki_etcd::backup::ReadAt;
-use kontiki_etcd::backup::bbolt::{self, FileError};
+use kontiki_etcd::backup::bbolt;
 use kontiki_etcd::backup::check::check;
+use kontiki_etcd::backup::digest::FileDigest;
 use kontiki_etcd::backup::import::{ImportError, import};
-use sha2::{Digest, Sha256};
 
 use super::manifest::{self, Manifest};
 use super::origin::{Origin, Stored};
@@ -173,14 +173,25 @@ fn read_snapshot<T>(
     let file = File::open(path).map_err(unreadable)?;
     let size_bytes = file.metadata().map_err(unreadable)?.len();
     let file = PacedFile(file);
-    let size_bytes = check_digest(&file, size_bytes, path.clone(), listed, checks_digest)?;
-    let content = |source| RestoreError::Content {
+    let has_digest = size_bytes % SECTOR_BYTES == DIGEST_BYTES;
+    if checks_digest && !has_digest {
+        return Err(RestoreError::NoDigest { path: path.clone() });
+    }
+    let content_bytes = size_bytes - if has_digest { DIGEST_BYTES } else { 0 };
+    let (checked, content) = std::thread::scope(|scope| {
+        let checking =
+            checks_digest.then(|| scope.spawn(|| check_digest(&file, content_bytes, path, listed)));
+        let database = bbolt::File::open(&file, content_bytes).map_err(ImportError::from);
+        let content = database.and_then(|database| read(&database));
+        let checked = checking.map(|thread| thread.join().expect("the check does not panic"));
+        (checked, content)
+    });
+    // A wrong digest explains any other error.
+    checked.transpose()?;
+    content.map_err(|source| RestoreError::Content {
         path: path.clone(),
         source,
-    };
-    let database = bbolt::File::open(&file, size_bytes);
-    let database = database.map_err(|error: FileError| content(error.into()))?;
-    read(&database).map_err(content)
+    })
 }
 
 /// First member of a new cluster that begins with a state.
@@ -307,23 +318,15 @@ pub(super) fn refuse_content(path: &Path) -> Result<(), RestoreError> {
     Err(RestoreError::NotEmpty { path })
 }
 
-/// Checks the digest at the end of the file. Returns the size without it.
+/// Checks the digest that follows the content.
 fn check_digest(
     file: &PacedFile,
-    size_bytes: u64,
-    path: PathBuf,
+    content_bytes: u64,
+    path: &Path,
     listed: Option<&str>,
-    checks_digest: bool,
-) -> Result<u64, RestoreError> {
-    let has_digest = size_bytes % SECTOR_BYTES == DIGEST_BYTES;
-    let content_bytes = size_bytes - if has_digest { DIGEST_BYTES } else { 0 };
-    if !checks_digest {
-        return Ok(content_bytes);
-    }
-    if !has_digest {
-        return Err(RestoreError::NoDigest { path });
-    }
-    let mut digest = Sha256::new();
+) -> Result<(), RestoreError> {
+    let path = path.to_owned();
+    let mut digest = FileDigest::default();
     let mut buffer = vec![0; MIB as usize];
     let mut offset = 0;
     let read = |offset: u64, into: &mut [u8]| {
@@ -341,14 +344,13 @@ fn check_digest(
     }
     let mut expected = [0; DIGEST_BYTES as usize];
     read(offset, &mut expected)?;
-    let digest = digest.finalize();
-    if digest.as_slice() != expected {
+    if digest.bytes() != expected {
         return Err(RestoreError::WrongDigest { path });
     }
-    if listed.is_some_and(|listed| listed != format!("{digest:x}")) {
+    if listed.is_some_and(|listed| listed != digest.to_string()) {
         return Err(RestoreError::NotListed { path });
     }
-    Ok(content_bytes)
+    Ok(())
 }
 
 #[cfg(test)]

@@ -502,6 +502,7 @@ fn wrote(response: &Response) -> Option<bool> {
         | Response::Figures(_)
         | Response::V2(_)
         | Response::Usage(_)
+        | Response::Versions(_)
         | Response::Migration { .. }
         | Response::Lease(_)
         | Response::Timeouts(_)

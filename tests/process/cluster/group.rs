@@ -135,6 +135,14 @@ impl Group {
         }
     }
 
+    /// Saves a snapshot of a member, for which it writes a checkpoint. Returns the file.
+    pub(crate) fn snapshot(&self, member: usize) -> PathBuf {
+        let file = self.home().join("snapshot");
+        self.ctl(member, &format!("snapshot save {}", file.display()))
+            .expect("a snapshot");
+        file
+    }
+
     /// Restores a snapshot or a backup for a member, into a new directory.
     pub(crate) fn restore(&self, member: usize, snapshot: &Path, directory: &Path) {
         let member = &self.options[member];

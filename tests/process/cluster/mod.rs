@@ -31,4 +31,5 @@ mod spread;
 mod stalls;
 mod timeouts;
 mod tls;
+mod whole_state;
 mod writers;

@@ -238,13 +238,13 @@ fn follower_held_two_states() {
             .await
             .expect("it has the data");
         // Its next start loads a checkpoint.
-        group.ctl(late, HASH).expect("a checkpoint");
+        group.snapshot(late);
         group.kill(late);
         // The leader releases a whole segment of the log that the follower lacks.
         grow_log(&client).await;
         // On a busy machine, the leadership may have moved.
         for (member, _) in group.running() {
-            group.ctl(member, HASH).expect("a checkpoint");
+            group.snapshot(member);
         }
         group.options[late].extra.push(scale.budget_flag());
         group.start_missing();

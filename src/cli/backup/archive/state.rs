@@ -12,9 +12,9 @@ use kontiki_engine::keyspace::leases::{Grant, StoredLease};
 use kontiki_engine::keyspace::revision::{self, FIRST_MAIN};
 use kontiki_etcd::backup::ReadAt;
 use kontiki_etcd::backup::bbolt::{File, FileError, Layout, Writer};
+use kontiki_etcd::backup::digest::FileDigest;
 use kontiki_etcd::backup::import::ImportError;
 use kontiki_etcd::backup::records::{Record, RecordKey, lease_key, lease_record, parse_lease};
-use sha2::{Digest as _, Sha256};
 
 use crate::changes::{Revision, read_records};
 
@@ -92,7 +92,7 @@ impl State {
             Writer::measure(),
             &mut |_| Ok(()),
         )?;
-        let mut digest = Sha256::new();
+        let mut digest = FileDigest::default();
         self.fill(
             base,
             revision,
@@ -103,9 +103,8 @@ impl State {
                 out.write_all(bytes)
             },
         )?;
-        let digest = digest.finalize();
-        out.write_all(&digest)?;
-        Ok(format!("{digest:x}"))
+        out.write_all(&digest.bytes())?;
+        Ok(digest.to_string())
     }
 
     fn fill<R: ReadAt + ?Sized>(

@@ -38,7 +38,8 @@ const PROBES_MAX: usize = 256;
 const STALL_TICKS_MAX: u32 = 600;
 /// Least number of silent watches that end a comparison, because one endpoint may stand for several members.
 const SILENT_WATCHES_MIN: usize = 3;
-/// Silence of a snapshot. A member may wait ten minutes for its checkpoint.
+/// Silence of a snapshot, after which another member is tried. A member sends nothing while it writes and sorts its
+/// checkpoint. This allows for 30 GB on a disk with 150 MB/s.
 const SNAPSHOT_SILENCE_MAX: Duration = Duration::from_mins(11);
 /// Calls in which a balancer must reach a given member.
 const BALANCED_CALLS_MAX: usize = 16;

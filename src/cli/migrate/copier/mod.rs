@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use kontiki_client::{Client, Request, Retry, now};
 use kontiki_engine::base::Instant;
+use kontiki_engine::base::limits::WHOLE_STATE_TIME_MAX;
 use kontiki_engine::keyspace::request::KeyspaceError;
 use kontiki_engine::keyspace::revision::FIRST_MAIN;
 use kontiki_engine::shard::event::{MigrationStep, Refusal};
@@ -42,8 +43,6 @@ const HELD_BREAKS_MAX: usize = 3;
 const SNAPSHOT_RETRY: Retry = Retry::every(SNAPSHOT_PAUSE_MIN).growing(2, SNAPSHOT_PAUSE_MAX);
 const SNAPSHOT_PAUSE_MIN: Duration = Duration::from_millis(100);
 const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_mins(1);
-/// Timeout of a hash, which reads the whole store.
-const HASH_TIME_MAX: Duration = Duration::from_mins(10);
 /// Comparisons that compactions may spoil.
 const HASH_ATTEMPTS_MAX: usize = 20;
 /// TTL of a lease that the source no longer has. Its keys then expire even if their deletion is never copied.
@@ -413,6 +412,6 @@ impl Copier {
 /// Returns `None` if the member has compacted the revision, or does not have it yet.
 fn hash(client: &Client, request: &pb::HashKvRequest) -> Outcome<Option<pb::HashKvResponse>> {
     let mut client = client.fork();
-    client.settings.access.call_time = client.settings.access.call_time.max(HASH_TIME_MAX);
+    client.settings.access.call_time = client.settings.access.call_time.max(WHOLE_STATE_TIME_MAX);
     history::retained(client.call(request))
 }

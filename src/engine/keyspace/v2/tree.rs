@@ -167,7 +167,7 @@ pub enum Scope {
 }
 
 /// Iterator over items, each with its depth below the first. It owns a copy of the tree.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Walk {
     first: Option<Node>,
     /// Directories on the way to the last item, each with the bound of its next child.

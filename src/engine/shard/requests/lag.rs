@@ -11,6 +11,7 @@ use std::collections::VecDeque;
 
 use super::pending::RequestKey;
 use crate::base::{Index, Instant};
+use crate::keyspace::version_scan::ScanRequest;
 use crate::shard::Shard;
 use crate::shard::event::{Caller, ReadRequest};
 
@@ -54,6 +55,7 @@ pub(super) fn shows_newest(request: &ReadRequest, caller: &Caller) -> bool {
         }
         // Only the first request of a watch asks for the far future.
         ReadRequest::Changes(changes) => changes.from == i64::MAX,
+        ReadRequest::Versions(request) => matches!(request, ScanRequest::Begin(_)),
         _ => false,
     }
 }

@@ -22,7 +22,9 @@ pub(crate) fn of_read(request: &ReadRequest, check: Check<'_>) -> Verdict {
         ReadRequest::Txn(txn) => of_txn(txn, check),
         // The read that made the cursor was checked. No message decodes to it.
         ReadRequest::Cursor(_) => Ok(()),
-        ReadRequest::Root(_) | ReadRequest::Usage(_) => check(Need::Root),
+        ReadRequest::Root(_) | ReadRequest::Usage(_) | ReadRequest::Versions(_) => {
+            check(Need::Root)
+        }
         ReadRequest::V2(read) => {
             let is_wait = matches!(read.kind, ReadKind::BeginWait(_) | ReadKind::Wait(_));
             let view = (!(is_wait && read.is_recursive)).then_some(View::Committed);

@@ -29,6 +29,7 @@ use crate::keyspace::revision::View;
 use crate::keyspace::steps::Steps;
 use crate::keyspace::txn::PlanJob;
 use crate::keyspace::v2::ReadKind;
+use crate::keyspace::version_scan::{ScanJob, ScanRequest, ScanResponse, VersionScan};
 use crate::raft::{Position, Round};
 use crate::shard::Shard;
 use crate::shard::event::{
@@ -75,6 +76,7 @@ struct Running {
 enum Job {
     Range(RangeJob),
     Cursor(CursorJob),
+    Versions(ScanJob),
     Plan(PlanJob),
     Txn(ApplyJob),
     Changes(ChangesJob),
@@ -304,6 +306,13 @@ impl Shard {
                 let page = scan.run(&self.state.keyspace, steps);
                 return self.finish(key, page.map(Response::Usage).map_err(cursor_error));
             }
+            ReadRequest::Versions(ScanRequest::Begin(hashed)) => {
+                let (_, auth) = self.state.cluster.shared_auth();
+                let begun = VersionScan::begin(&self.state.keyspace, hashed, auth);
+                let begun = begun.map(|(scope, scan)| Box::new(ScanResponse::Begun(scope, scan)));
+                return self.finish(key, begun.map(Response::Versions).map_err(Refusal::from));
+            }
+            ReadRequest::Versions(ScanRequest::Next(scan)) => Ok(Job::Versions(ScanJob::new(scan))),
             ReadRequest::MayRevoke(_) => return self.finish(key, Ok(Response::Permitted)),
             ReadRequest::Root(question) => {
                 let view = self.root_view(*question, steps);
@@ -359,6 +368,13 @@ impl Shard {
             Job::Cursor(leg) => leg.run(&self.state.keyspace, &mut slice).map(|page| {
                 let page = page.map(Response::Range).map_err(cursor_error);
                 (self.state.keyspace.committed_revision(), page)
+            }),
+            Job::Versions(leg) => leg.run(&self.state.keyspace, &mut slice).map(|next| {
+                let next = next.map(|(batch, scan)| Box::new(ScanResponse::Next(batch, scan)));
+                (
+                    self.state.keyspace.committed_revision(),
+                    next.map(Response::Versions).map_err(cursor_error),
+                )
             }),
             Job::Plan(plan) => match plan.run(&mut self.state.keyspace, &mut slice) {
                 None => None,
@@ -423,7 +439,10 @@ fn is_linearizable(request: &ReadRequest) -> bool {
         | ReadRequest::MayRevoke(_) => true,
         ReadRequest::Root(question) => question.is_linearizable,
         ReadRequest::V2(read) => read.kind == ReadKind::Quorum,
-        ReadRequest::Changes(_) | ReadRequest::Cursor(_) | ReadRequest::Usage(_) => false,
+        ReadRequest::Changes(_)
+        | ReadRequest::Cursor(_)
+        | ReadRequest::Usage(_)
+        | ReadRequest::Versions(_) => false,
     }
 }
 

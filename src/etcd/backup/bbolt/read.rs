@@ -1,10 +1,14 @@
 //! Reads a file, and believes nothing in it before it was checked.
 //!
-//! Whatever the bytes are, every page is read once at most, and memory stays below one page of each level.
+//! Whatever the bytes are, every page is read once at most, and memory stays below one page of each level, and
+//! one window of the file.
 
+use std::cell::RefCell;
 use std::io;
 
-use kontiki_engine::base::limits::{BBOLT_BRANCH_BYTES_MAX, BBOLT_DEPTH_MAX, BBOLT_LEAF_BYTES_MAX};
+use kontiki_engine::base::limits::{
+    BBOLT_BRANCH_BYTES_MAX, BBOLT_DEPTH_MAX, BBOLT_LEAF_BYTES_MAX, MIB,
+};
 use kontiki_engine::frame::fields::{u16_at, u32_at, u64_at};
 
 use super::{
@@ -23,6 +27,8 @@ type Visit<'a, E> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<(), E>;
 /// Sizes of pages: those of memory on machines that run etcd.
 const PAGE_BYTES_MIN: u64 = 1_024;
 const PAGE_BYTES_MAX: u64 = 65_536;
+/// Largest read ahead of the walk.
+const WINDOW_BYTES_MAX: u64 = MIB;
 
 /// A file cannot be read as one of bbolt.
 #[derive(Debug, thiserror::Error)]
@@ -57,6 +63,14 @@ pub struct File<'a, R: ?Sized> {
     pub page_bytes: u64,
     pub page_count: u64,
     root: u64,
+    window: RefCell<Window>,
+}
+
+/// The last read. It grows while leaves follow each other, as in a snapshot of Kontiki, and not in a fragmented file.
+#[derive(Default)]
+struct Window {
+    offset: u64,
+    bytes: Vec<u8>,
 }
 
 #[derive(Clone, Copy)]
@@ -117,6 +131,7 @@ impl<'a, R: ReadAt + ?Sized> File<'a, R> {
             page_bytes: meta.page_bytes,
             page_count: meta.page_count,
             root: meta.root,
+            window: RefCell::default(),
         })
     }
 
@@ -224,7 +239,7 @@ impl<'a, R: ReadAt + ?Sized> File<'a, R> {
         }
         let offset = number * self.page_bytes;
         let mut header = [0; PAGE_HEADER_BYTES];
-        self.source.read_at(offset, &mut header)?;
+        self.read(offset, &mut header)?;
         if u64_at(&header, PAGE_NUMBER_OFFSET) != number {
             return Err(damaged("page number mismatch"));
         }
@@ -240,8 +255,35 @@ impl<'a, R: ReadAt + ?Sized> File<'a, R> {
         }
         let size = usize::try_from(size_bytes).expect("pages are limited");
         let mut page = vec![0; size];
-        self.source.read_at(offset, &mut page)?;
+        self.read(offset, &mut page)?;
         Ok(page)
+    }
+
+    /// Reads bytes that lie within the pages.
+    fn read(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
+        let (mut window, size_bytes) = (self.window.borrow_mut(), into.len() as u64);
+        let window_bytes = window.bytes.len() as u64;
+        if offset < window.offset || offset + size_bytes > window.offset + window_bytes {
+            if size_bytes > WINDOW_BYTES_MAX {
+                return self.source.read_at(offset, into);
+            }
+            let is_sequential = (window.offset..=window.offset + window_bytes).contains(&offset);
+            let ahead = if is_sequential {
+                WINDOW_BYTES_MAX.min(4 * window_bytes)
+            } else {
+                0
+            };
+            let length = ahead
+                .max(self.page_bytes)
+                .max(size_bytes)
+                .min(self.page_count * self.page_bytes - offset);
+            let mut bytes = std::mem::take(&mut window.bytes);
+            bytes.resize(length as usize, 0);
+            self.source.read_at(offset, &mut bytes)?;
+            *window = Window { offset, bytes };
+        }
+        into.copy_from_slice(&window.bytes[(offset - window.offset) as usize..][..into.len()]);
+        Ok(())
     }
 }
 

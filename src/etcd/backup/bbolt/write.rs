@@ -202,11 +202,20 @@ impl Writer {
 
     /// Writes the page of a level, and adds it to the branch above.
     fn close(&mut self, level: usize) {
-        let page = std::mem::take(&mut self.levels[level]);
+        let mut page = std::mem::take(&mut self.levels[level]);
         let number = self.write_page(kind_of(level), &page);
         self.make_room(level + 1, page.first_key.len());
         let child = Content::Child(number);
         self.levels[level + 1].push(&page.first_key, child, self.is_measuring);
+        // The next page reuses the memory, unless a large value has grown it.
+        if page.data_bytes <= PAGE_BYTES {
+            page.elements.clear();
+            page.data.clear();
+            self.levels[level] = Page {
+                data_bytes: 0,
+                ..page
+            };
+        }
     }
 
     fn end_bucket(&mut self) {

@@ -1,4 +1,4 @@
-//! Snapshots and hashes of a member: a thread reads a checkpoint and makes the messages of the response.
+//! Snapshots of a member: a thread reads a checkpoint and makes the messages of the response. Hashes share their limits.
 //!
 //! While a client does not read, its thread waits. So a slow client costs the messages that wait for it, a thread,
 //! and the versions that it sorts. The thread reports its memory to the call, which books it as the client's.
@@ -14,22 +14,21 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use kontiki_engine::base::limits::{
-    BACKUP_VERSIONS_MAX, BACKUPS_MAX, SNAPSHOT_BLOB_BYTES, SNAPSHOT_MESSAGES_WAITING_MAX,
+    BACKUP_SORT_BYTES_MIN, BACKUPS_MAX, SNAPSHOT_BLOB_BYTES, SNAPSHOT_MESSAGES_WAITING_MAX,
 };
 use kontiki_engine::base::{Index, ShardId};
 use kontiki_engine::checkpoint::{Restored, Source};
-use kontiki_engine::shard::event::{Header, Identity};
 use kontiki_engine::shard::held::Held;
 use kontiki_engine::shard::replay::Replayed;
-use kontiki_etcd::api::maintenance::{self, Backup};
+use kontiki_etcd::api::maintenance::{self, SnapshotRequest};
 use kontiki_etcd::api::status::{self, Code, Status};
 use kontiki_etcd::backup::ReadAt;
-use kontiki_etcd::backup::export::{Archive, ExportError};
-use kontiki_etcd::backup::hash::HashError;
-use sha2::{Digest, Sha256};
+use kontiki_etcd::backup::digest::FileDigest;
+use kontiki_etcd::backup::export::{Archive, ExportError, Snapshot};
 
+pub(super) use self::hashes::HistoryHash;
 use self::hashes::KnownHashes;
-use crate::datadir::checkpoint::{PacedFile, open_shared};
+use crate::datadir::checkpoint::{ScratchFile, StreamedFile, open_shared};
 use crate::datadir::partial::require_whole;
 use crate::io::background::spawn_background;
 use crate::io::heap;
@@ -40,12 +39,10 @@ use crate::limits::EDGE_HELD_STEP_BYTES;
 pub(super) const BACKUP_HELD_BYTES: u64 =
     (SNAPSHOT_BLOB_BYTES * (SNAPSHOT_MESSAGES_WAITING_MAX + 2)) as u64;
 
-/// Peak memory of a version that is being sorted. A hash has two tables of them, and the first one grows by doubling.
-const SORTED_VERSION_BYTES: u64 = 96;
+/// Reason to refuse a call.
+pub(super) const BACKUPS_FULL: &str = "too many concurrent Snapshot and Hash calls";
 /// Part of the memory budget that all calls together take for sorting.
 const SORT_BUDGET_DIVISOR: u64 = 4;
-/// Least number of versions that a call sorts at a time, whatever the budget.
-const SORTED_VERSIONS_MIN: usize = 1 << 16;
 
 /// Checkpoints of the member, and the number of threads that read them. Shared by all cores.
 #[derive(Clone, Debug, Default)]
@@ -54,7 +51,7 @@ pub struct Backups {
     prefixes: Arc<[String]>,
     memory_budget_bytes: Option<u64>,
     running: Arc<AtomicUsize>,
-    hashes: Arc<KnownHashes>,
+    pub(super) hashes: Arc<KnownHashes>,
 }
 
 /// Output of a call's thread.
@@ -69,7 +66,7 @@ pub(super) enum Output {
 pub(super) struct Running {
     count: Arc<AtomicUsize>,
     /// Only for a snapshot.
-    pub(super) confirmation: Option<Confirmation>,
+    pub(super) confirmation: Confirmation,
 }
 
 /// State of the linearizable read before a snapshot.
@@ -108,10 +105,17 @@ impl Backups {
     pub(super) fn begin(&self) -> Option<Running> {
         let running = Running {
             count: Arc::clone(&self.running),
-            confirmation: None,
+            confirmation: Confirmation::Pending,
         };
         let before = self.running.fetch_add(1, Ordering::Relaxed);
         (before < BACKUPS_MAX).then_some(running)
+    }
+
+    /// Returns the memory in which one call sorts versions.
+    pub(super) fn sort_bytes_max(&self) -> u64 {
+        let bytes =
+            self.memory_budget_bytes.unwrap_or(u64::MAX) / SORT_BUDGET_DIVISOR / BACKUPS_MAX as u64;
+        bytes.max(BACKUP_SORT_BYTES_MIN)
     }
 
     /// Starts the thread of a call. Its checkpoint has at least everything up to `index`.
@@ -119,10 +123,8 @@ impl Backups {
         &self,
         running: Running,
         shard: ShardId,
-        backup: Backup,
+        request: SnapshotRequest,
         index: Index,
-        identity: Identity,
-        header: Header,
     ) -> io::Result<Receiver<Output>> {
         let (sender, receiver) = mailbox(SNAPSHOT_MESSAGES_WAITING_MAX);
         let directory = self
@@ -130,21 +132,17 @@ impl Backups {
             .get(shard.place())
             .ok_or(io::ErrorKind::NotFound)?
             .clone();
-        let (prefixes, hashes) = (Arc::clone(&self.prefixes), Arc::clone(&self.hashes));
-        let versions_max = versions_max(self.memory_budget_bytes);
+        let (prefixes, sort_bytes_max) = (Arc::clone(&self.prefixes), self.sort_bytes_max());
         spawn_background("backup", move || {
             // This thread's arena cannot use the pages that a start or a compaction has freed.
             heap::release_free_pages();
             let work = Work {
                 running,
                 prefixes,
-                versions_max,
-                hashes,
-                identity,
-                header,
+                sort_bytes_max,
                 outbox: Outbox::new(sender),
             };
-            let status = match work.run(&directory, backup, index) {
+            let status = match work.run(&directory, request, index) {
                 Ok(()) => status::OK,
                 Err(Failure::Gone) => return,
                 Err(_) if work.outbox.sender.is_closed() => return,
@@ -152,7 +150,7 @@ impl Backups {
                 Err(Failure::Other(error)) => {
                     let directory = directory.display();
                     tracing::warn!(
-                        "{directory}: cannot create the snapshot or hash that a client requested: {error}"
+                        "{directory}: cannot create the snapshot that a client requested: {error}"
                     );
                     Status::new(Code::Unknown, error)
                 }
@@ -161,13 +159,6 @@ impl Backups {
         })?;
         Ok(receiver)
     }
-}
-
-/// Returns the number of versions that one call sorts at a time.
-fn versions_max(memory_budget_bytes: Option<u64>) -> usize {
-    let bytes = memory_budget_bytes.unwrap_or(u64::MAX) / SORT_BUDGET_DIVISOR / BACKUPS_MAX as u64;
-    let count = usize::try_from(bytes / SORTED_VERSION_BYTES).unwrap_or(usize::MAX);
-    count.clamp(SORTED_VERSIONS_MIN, BACKUP_VERSIONS_MAX)
 }
 
 fn reject_partial_copy(checkpoint: Restored) -> Result<(), Failure> {
@@ -194,16 +185,6 @@ impl From<ExportError> for Failure {
         match error {
             ExportError::Stopped => Failure::Gone,
             error => Failure::Other(error.to_string()),
-        }
-    }
-}
-
-impl From<HashError> for Failure {
-    fn from(error: HashError) -> Failure {
-        match error {
-            HashError::Compacted => Failure::Status(status::COMPACTED),
-            HashError::FutureRevision => Failure::Status(status::FUTURE_REVISION),
-            HashError::Export(error) => error.into(),
         }
     }
 }
@@ -257,7 +238,7 @@ impl Outbox {
 
 /// Checkpoint that can be read until the client has gone. A pass over it may take minutes, and sends nothing.
 struct WhileWanted<'a> {
-    file: PacedFile,
+    file: StreamedFile,
     outbox: &'a Outbox,
 }
 
@@ -275,15 +256,12 @@ impl ReadAt for WhileWanted<'_> {
 struct Work {
     running: Running,
     prefixes: Arc<[String]>,
-    versions_max: usize,
-    hashes: Arc<KnownHashes>,
-    identity: Identity,
-    header: Header,
+    sort_bytes_max: u64,
     outbox: Outbox,
 }
 
 impl Work {
-    fn run(&self, directory: &Path, backup: Backup, index: Index) -> Result<(), Failure> {
+    fn run(&self, directory: &Path, request: SnapshotRequest, index: Index) -> Result<(), Failure> {
         let file = open_shared(directory, index)?;
         let missing = || {
             Failure::Other(
@@ -292,37 +270,34 @@ impl Work {
         };
         let file = file.ok_or_else(missing)?;
         let size_bytes = file.metadata()?.len();
-        let file = PacedFile(file);
+        let file = StreamedFile::new(file);
         let file = WhileWanted {
             file,
             outbox: &self.outbox,
         };
-        let archive = Archive::open(&file, size_bytes)?.sorting(self.versions_max);
-        let message = match backup {
-            Backup::Snapshot { is_of_all_shards } => {
-                let archive = archive.of_shards(&self.prefixes);
-                let state = archive.cluster_state()?;
-                let held = Held::of_checkpoint(&state).filter(|_| is_of_all_shards);
-                reject_partial_copy(state)?;
-                self.warn_of_missing_data(&archive, is_of_all_shards);
-                return self.snapshot(&archive, held.map_or(0, |held| held.founding));
-            }
-            Backup::HashKv { revision } => {
-                let hash = self.hashes.hash_history(&archive, revision)?;
-                let revisions = (hash.compacted, hash.revision);
-                maintenance::hash_kv_response(&self.identity, &self.header, hash.hash, revisions)
-            }
-            Backup::Hash => {
-                let hash = archive.hash_buckets()?;
-                maintenance::hash_response(&self.identity, &self.header, hash)
-            }
-        };
-        self.outbox.send(|| message)
+        let archive = Archive::open(&file, size_bytes)?;
+        let archive = archive
+            .sorting(self.sort_bytes_max)
+            .of_shards(&self.prefixes);
+        let state = archive.cluster_state()?;
+        let held = Held::of_checkpoint(&state).filter(|_| request.is_of_all_shards);
+        reject_partial_copy(state)?;
+        self.warn_of_missing_data(&archive, request.is_of_all_shards);
+        let snapshot =
+            archive.snapshot(&|size_bytes| ScratchFile::create(directory, size_bytes))?;
+        if let Some(error) = snapshot.scratch_error() {
+            tracing::info!(
+                "{}: the snapshot is sorted without a temporary file: {error}",
+                directory.display()
+            );
+            file.file.use_page_cache();
+        }
+        self.send(&snapshot, held.map_or(0, |held| held.founding))
     }
 
     fn warn_of_missing_data(&self, archive: &Archive<'_, WhileWanted<'_>>, is_of_all_shards: bool) {
         let origin = archive.origin();
-        if self.running.confirmation == Some(Confirmation::Failed) {
+        if self.running.confirmation == Confirmation::Failed {
             tracing::warn!(
                 shard = %origin.shard,
                 revision = origin.mark.revision,
@@ -335,17 +310,12 @@ impl Work {
         }
     }
 
-    fn snapshot(
-        &self,
-        archive: &Archive<'_, WhileWanted<'_>>,
-        history: u64,
-    ) -> Result<(), Failure> {
-        let layout = archive.measure()?;
-        let size_bytes = layout.size_bytes();
+    fn send(&self, snapshot: &Snapshot<'_, WhileWanted<'_>>, history: u64) -> Result<(), Failure> {
+        let size_bytes = snapshot.size_bytes();
         tracing::info!(size_bytes, "sending database snapshot to client");
         let mut remaining_bytes = size_bytes;
-        let mut digest = Sha256::new();
-        archive.write(layout, &mut |ready| {
+        let mut digest = FileDigest::default();
+        snapshot.write(&mut |ready| {
             let is_last = ready.len() as u64 == remaining_bytes;
             let rest = ready.len() % SNAPSHOT_BLOB_BYTES;
             let whole = ready.len() - if is_last { 0 } else { rest };
@@ -361,7 +331,7 @@ impl Work {
             ControlFlow::Continue(())
         })?;
         self.outbox
-            .send(|| maintenance::snapshot_response(&digest.finalize(), 0, history))?;
+            .send(|| maintenance::snapshot_response(&digest.bytes(), 0, history))?;
         tracing::info!(size_bytes, "successfully sent database snapshot to client");
         Ok(())
     }
@@ -375,11 +345,12 @@ mod tests {
     #[test]
     fn reads_end_with_the_client() {
         let (sender, receiver) = mailbox(1);
+        let file = tempfile::tempfile().expect("a file");
+        file.set_len(1).expect("grown");
         let file = WhileWanted {
-            file: PacedFile(tempfile::tempfile().expect("a file")),
+            file: StreamedFile::new(file),
             outbox: &Outbox::new(sender),
         };
-        file.file.0.set_len(1).expect("grown");
         assert!(file.read_at(0, &mut [0]).is_ok());
         drop(receiver);
         assert!(file.read_at(0, &mut [0]).is_err());

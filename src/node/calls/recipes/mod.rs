@@ -1,9 +1,10 @@
-//! Calls for locks, elections, logins and the usage. Each is a future that uses the ordinary requests and watches, as a client would.
+//! Calls for locks, elections, logins, hashes and the usage. Each is a future that uses requests and watches, as a client would.
 //!
 //! One task of the core runs them, apart from the connections: after its client has gone, a call still has to leave the queue
 //! of its lock, so that others get their turn.
 
 mod election;
+mod hash;
 mod lock;
 mod login_turns;
 mod passwords;
@@ -21,6 +22,7 @@ use bytes::Bytes;
 use futures_lite::Stream as _;
 use futures_lite::future::or;
 use futures_util::stream::FuturesUnordered;
+use kontiki_engine::base::ShardId;
 use kontiki_engine::keyspace::auth::Proof;
 use kontiki_engine::keyspace::request::{KeyRange, TxnRequest, TxnResponse};
 use kontiki_engine::shard::event::{
@@ -62,6 +64,8 @@ pub(super) struct CallPlace {
     pub(super) inbox: Rc<Inbox>,
     /// Slot of the call.
     pub(super) slot: u32,
+    /// Shard that the client has named, or the root shard.
+    pub(super) shard: ShardId,
     /// Set if the call is to fail while there is no leader.
     pub(super) needs_leader: bool,
     pub(super) source: Source,
@@ -256,6 +260,7 @@ impl Run {
             Recipe::AddUser(given) => self.add_user(given).await,
             Recipe::SetPassword(given) => self.set_password(given).await,
             Recipe::Usage(query) => self.until_ended(self.usage(query)).await,
+            Recipe::Hash(hashed) => self.until_ended(self.hash_state(hashed)).await,
         }
     }
 

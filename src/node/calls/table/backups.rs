@@ -1,4 +1,4 @@
-//! Snapshots and hashes among the calls of a connection: a checkpoint of the shard, then the messages of a thread.
+//! Snapshots among the calls of a connection: a checkpoint of the shard, then the messages of a thread.
 //!
 //! A linearizable read precedes a snapshot, so that a lagging member catches up first. Without a leader the read fails,
 //! and the snapshot is made with a warning: it may be the last copy of the data.
@@ -6,44 +6,36 @@
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use kontiki_engine::base::limits::BACKUP_CHECKPOINT_TIME_MAX;
+use kontiki_engine::base::limits::WHOLE_STATE_TIME_MAX;
 use kontiki_engine::shard::event::{Answer, LocalRequest, ReadRequest, Response};
-use kontiki_etcd::api::maintenance::Backup;
+use kontiki_etcd::api::maintenance::SnapshotRequest;
 use kontiki_etcd::api::status::{self, Code, Status};
 
 use super::{Calls, Sink};
 use crate::budget::Share;
-use crate::calls::backups::{BACKUP_HELD_BYTES, Confirmation, Output};
+use crate::calls::backups::{BACKUP_HELD_BYTES, BACKUPS_FULL, Confirmation, Output};
 use crate::calls::call::{BackupCall, Body, State};
 use crate::observe::advice::shards::PartialCall;
 
-/// Reason to refuse a call.
-const BACKUPS_FULL: &str = "too many concurrent Snapshot and Hash calls";
 /// Time for the read before a snapshot. Leaves most of the usual deadline of 5 s for the snapshot.
 const CONFIRMATION_TIME_MAX: Duration = Duration::from_secs(2);
 
 impl<S: Sink> Calls<S> {
-    /// Begins a backup: asks the shard for a read or a checkpoint.
-    pub(super) fn begin_backup(&mut self, slot: u32, backup: Backup) {
+    /// Begins a snapshot: asks the shard for a read.
+    pub(super) fn begin_backup(&mut self, slot: u32, request: SnapshotRequest) {
         let running = self.edge.config.backups.begin();
-        let Some(mut running) =
-            running.filter(|_| self.has_room(Share::Listings, BACKUP_HELD_BYTES))
+        let Some(running) = running.filter(|_| self.has_room(Share::Listings, BACKUP_HELD_BYTES))
         else {
             return self.refuse(slot, BACKUPS_FULL);
         };
-        let is_snapshot = matches!(backup, Backup::Snapshot { .. });
-        running.confirmation = is_snapshot.then_some(Confirmation::Pending);
         self.hold(slot, Share::Listings, BACKUP_HELD_BYTES);
         self.calls[slot as usize].state = State::Backup(Box::new(BackupCall {
-            backup,
+            request,
             running: Some(running),
             messages: None,
             sorting: self.edge.budget.hold(Share::Backups),
             body: Body::default(),
         }));
-        if !is_snapshot {
-            return self.ask_for_checkpoint(slot);
-        }
         let call = &self.calls[slot as usize];
         let (shard, caller) = (call.shard, call.caller.clone());
         let read = ReadRequest::MemberList.into();
@@ -52,7 +44,7 @@ impl<S: Sink> Calls<S> {
 
     fn ask_for_checkpoint(&mut self, slot: u32) {
         let request = LocalRequest::Checkpoint.into();
-        self.ask_shard_within(slot, BACKUP_CHECKPOINT_TIME_MAX, request);
+        self.ask_shard_within(slot, WHOLE_STATE_TIME_MAX, request);
     }
 
     /// Takes the shard's response to the read or to the request for a checkpoint.
@@ -62,13 +54,13 @@ impl<S: Sink> Calls<S> {
             return;
         };
         if let Some(running) = &mut call.running
-            && running.confirmation == Some(Confirmation::Pending)
+            && running.confirmation == Confirmation::Pending
         {
             // A caller without permission gets its error from the next request.
-            running.confirmation = Some(match answer.result {
+            running.confirmation = match answer.result {
                 Ok(_) => Confirmation::Succeeded,
                 Err(_) => Confirmation::Failed,
-            });
+            };
             return self.ask_for_checkpoint(slot);
         }
         let index = match answer.result {
@@ -79,25 +71,23 @@ impl<S: Sink> Calls<S> {
         let Some(running) = call.running.take() else {
             return;
         };
-        let (backups, identity) = (&self.edge.config.backups, self.edge.identity);
-        match backups.start(running, shard, call.backup, index, identity, answer.header) {
+        match self
+            .edge
+            .config
+            .backups
+            .start(running, shard, call.request, index)
+        {
             Ok(messages) => {
                 call.messages = Some(messages);
-                match call.backup {
-                    Backup::Snapshot {
-                        is_of_all_shards: true,
-                    } => {}
-                    Backup::Snapshot { .. } => self.note_partial(slot, PartialCall::Snapshot),
-                    Backup::Hash | Backup::HashKv { .. } => {
-                        self.note_partial(slot, PartialCall::Hash)
-                    }
+                if !call.request.is_of_all_shards {
+                    self.note_partial(slot, PartialCall::Snapshot);
                 }
                 self.await_piece(slot);
             }
             Err(error) => {
                 let status = Status::new(
                     Code::Unknown,
-                    format!("cannot start the thread for a snapshot or hash: {error}"),
+                    format!("cannot start the thread for a snapshot: {error}"),
                 );
                 self.end(slot, &status);
             }

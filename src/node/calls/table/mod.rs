@@ -421,7 +421,7 @@ impl<S: Sink> Calls<S> {
                 Question::Unary(request)
             }
             Ok(method::Call::Pages(range)) => Question::Pages(range),
-            Ok(method::Call::Backup(backup)) => Question::Backup(backup),
+            Ok(method::Call::Snapshot(request)) => Question::Backup(request),
             Ok(method::Call::Respond(frame)) => return self.respond(slot, frame),
             Ok(method::Call::KeepAlive(_) | method::Call::WatchStream(_))
                 if self.edge.is_stopping() =>

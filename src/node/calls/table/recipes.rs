@@ -1,4 +1,4 @@
-//! Calls for locks and elections. The core runs their recipes; here their messages are sent, and their memory is counted.
+//! Calls that are recipes, such as locks and hashes. The core runs them; here their messages are sent, and their memory is counted.
 
 use std::rc::Rc;
 
@@ -11,19 +11,24 @@ use crate::calls::call::{Body, RecipeCall, State};
 use crate::calls::recipes::{CallPlace, Recipes};
 use crate::calls::watches::Output;
 use crate::limits::{EDGE_CALL_BYTES, RECIPE_BYTES};
+use crate::observe::advice::shards::PartialCall;
 
 impl<S: Sink> Calls<S> {
     pub(super) fn begin_recipe(&mut self, slot: u32, recipe: Recipe) {
         self.has_written |= !matches!(
             recipe,
-            Recipe::Leader(_) | Recipe::Observe(_) | Recipe::Usage(_)
+            Recipe::Leader(_) | Recipe::Observe(_) | Recipe::Usage(_) | Recipe::Hash(_)
         );
+        if let Recipe::Hash(_) = recipe {
+            self.note_partial(slot, PartialCall::Hash);
+        }
         let call = &self.calls[slot as usize];
         // The keys of the recipe repeat the name from the message.
         let recipe_bytes = RECIPE_BYTES + 4 * (call.held.1 - EDGE_CALL_BYTES);
         let place = CallPlace {
             inbox: Rc::clone(&self.inbox),
             slot,
+            shard: call.shard,
             needs_leader: call.needs_leader,
             source: self.source(slot),
         };

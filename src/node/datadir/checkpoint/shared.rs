@@ -2,17 +2,25 @@
 //!
 //! The file of an old checkpoint becomes the room for the next one. A shared lock on the file keeps it from that.
 
+use std::cell::{Cell, RefCell};
 use std::fs::File;
 use std::io;
+use std::ops::RangeInclusive;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use kontiki_engine::base::Index;
+use kontiki_engine::frame::PageBuffer;
 use kontiki_etcd::backup::ReadAt;
 use rustix::fs::{FlockOperation, flock};
 
 use super::load::checkpoints_in;
 use crate::datadir::bulk;
+
+/// Alignment of direct reads and writes.
+pub(super) const PAGE_BYTES: usize = 4_096;
+/// Sizes of the reads that bypass the page cache.
+const STREAMED_BYTES: RangeInclusive<usize> = 128 << 10..=1 << 20;
 
 /// File that is read in paced steps, as the source of a backup or a restore.
 pub struct PacedFile(pub File);
@@ -22,6 +30,46 @@ impl ReadAt for PacedFile {
         if bulk::fill(&self.0, offset, into)? < into.len() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+        Ok(())
+    }
+}
+
+/// Like [`PacedFile`], for a file that is read once in large pieces. Those bypass the page cache: it would cost more CPU than
+/// the rest of a snapshot, and displace the pages of other programs.
+pub struct StreamedFile {
+    pub(super) file: PacedFile,
+    buffer: RefCell<PageBuffer>,
+    uses_page_cache: Cell<bool>,
+}
+
+impl StreamedFile {
+    #[must_use]
+    pub fn new(file: File) -> StreamedFile {
+        StreamedFile {
+            file: PacedFile(file),
+            buffer: RefCell::new(PageBuffer::new()),
+            uses_page_cache: Cell::new(false),
+        }
+    }
+
+    /// Lets large reads fill the page cache after all, because many small reads will follow them.
+    pub fn use_page_cache(&self) {
+        self.uses_page_cache.set(true);
+    }
+}
+
+impl ReadAt for StreamedFile {
+    fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
+        if self.uses_page_cache.get() || !STREAMED_BYTES.contains(&into.len()) {
+            return self.file.read_at(offset, into);
+        }
+        let (mut buffer, skipped) = (self.buffer.borrow_mut(), offset as usize % PAGE_BYTES);
+        let end = skipped + into.len();
+        buffer.resize(end.next_multiple_of(PAGE_BYTES), 0);
+        if bulk::read_direct(&self.file.0, &mut buffer, offset - skipped as u64)? < end {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        into.copy_from_slice(&buffer[skipped..end]);
         Ok(())
     }
 }

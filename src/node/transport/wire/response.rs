@@ -195,6 +195,7 @@ impl ToMirror<Answer> for Result<event::Response, event::Refusal> {
                 | Given::Root(_)
                 | Given::Shards(_)
                 | Given::Usage(_)
+                | Given::Versions(_)
                 | Given::Migration { .. }
                 | Given::Figures(_)
                 | Given::V2(_),

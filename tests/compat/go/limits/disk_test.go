@@ -106,7 +106,7 @@ func TestReserve(t *testing.T) {
 		l.putKeys(10_000, 4096)
 		checkpoint := func() {
 			l.check(l.Put(l.soon(), "change", ""))
-			l.check(l.HashKV(l.soon(), m.Address, 0))
+			m.Checkpoint(t)
 		}
 		for range 3 {
 			checkpoint()

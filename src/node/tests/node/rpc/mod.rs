@@ -3,6 +3,7 @@
 
 mod calls;
 mod cursors;
+mod hashes;
 mod hostile;
 mod http1;
 mod outcomes;
