@@ -4,8 +4,7 @@
 //! left out. etcd may have removed the deletions at the compacted revision itself, which the keyspace must have. So each
 //! of them is replaced by a placeholder.
 
-use std::collections::BTreeMap;
-
+use indexmap::IndexMap;
 use kontiki_engine::base::limits::{
     ENTRY_SIZE_BYTES_MAX, IMPORTED_VALUE_BYTES_MAX, RESTORED_DELETIONS_MAX,
 };
@@ -27,6 +26,8 @@ use super::records::{Record, RecordKey, parse_lease};
 const KEY_SHOWN_BYTES_MAX: usize = 256;
 /// Bytes that the keyspace allocates together with a value that has no lease.
 const VALUE_HEADER_BYTES: usize = 32;
+/// The array of sorted versions shrinks in this many steps, so that the keyspace can reuse its memory.
+const SHRINK_STEPS: usize = 16;
 
 /// A state cannot be made of a file.
 #[derive(Debug, thiserror::Error)]
@@ -97,9 +98,10 @@ pub fn import<R: ReadAt + ?Sized>(
     });
     let mut v2 = super::v2::import(file, &mut digest)?;
     let compacted = compacted(file)?;
-    let mut last = FIRST_MAIN;
+    let (mut last, mut base_count) = (FIRST_MAIN, 0);
     versions(file, compacted, &mut |key, record| {
         last = key.revision.main;
+        base_count += usize::from(bump > 0 || last < compacted);
         digest = xxh3_64_with_seed(&key.to_bytes(), digest);
         digest = xxh3_64_with_seed(record.key, digest);
         digest = xxh3_64_with_seed(record.value, digest);
@@ -116,7 +118,7 @@ pub fn import<R: ReadAt + ?Sized>(
         mark.floor = mark.revision;
         v2.bump(bump.cast_unsigned());
     }
-    let mut builder = Builder::new(mark)?;
+    let mut builder = Builder::new(mark, base_count)?;
     for (id, lease) in leases {
         builder.state.push_lease(id, lease)?;
     }
@@ -232,18 +234,19 @@ impl BaseVersion {
 struct Builder {
     mark: StateMark,
     state: StateBuilder,
-    /// None once the history has begun.
-    base: Option<BTreeMap<Box<[u8]>, BaseVersion>>,
+    /// None once the history has begun. Sorted once, because a tree would miss the cache at each level for each key.
+    base: Option<IndexMap<Box<[u8]>, BaseVersion>>,
     /// Changes of the floor's revision that the state has.
     at_floor: u32,
 }
 
 impl Builder {
-    fn new(mark: StateMark) -> Result<Builder, StateError> {
+    /// `base_count` is the number of versions before the floor. Room that overwritten ones leave unused is never resident.
+    fn new(mark: StateMark, base_count: usize) -> Result<Builder, StateError> {
         Ok(Builder {
             mark,
             state: StateBuilder::new(mark)?,
-            base: Some(BTreeMap::new()),
+            base: Some(IndexMap::with_capacity(base_count)),
             at_floor: 0,
         })
     }
@@ -258,7 +261,7 @@ impl Builder {
             && revision.main < begins
         {
             if is_tombstone {
-                base.remove(record.key);
+                base.swap_remove(record.key);
             } else {
                 base.insert(record.key.into(), BaseVersion::new(revision, record));
             }
@@ -296,7 +299,14 @@ impl Builder {
         let Some(base) = self.base.take() else {
             return Ok(());
         };
-        for (key, live) in base {
+        // Collecting reuses the map's array.
+        let mut sorted = Vec::from_iter(base);
+        sorted.sort_unstable_by(|left, right| right.0.cmp(&left.0));
+        let step = sorted.len().div_ceil(SHRINK_STEPS);
+        while let Some((key, live)) = sorted.pop() {
+            if sorted.len() % step == 0 {
+                sorted.shrink_to_fit();
+            }
             check_size(&key, &live.value, live.revision)?;
             self.state.push(&StateVersion {
                 key: &key,
