@@ -47,6 +47,7 @@ use super::activity::{Kind, Work};
 use super::event::{Caller, WriteRequest};
 use super::state::evaluate::WriteJob;
 use crate::base::limits::SHARD_SENT_RESPONSE_BYTES_MAX;
+use crate::base::limits::WHOLE_STATE_TIME_MAX;
 use crate::base::{Index, Instant, MemberId, Term};
 
 /// Pending requests and their work.
@@ -143,6 +144,10 @@ impl Requests {
 
     /// Takes out the requests whose deadline has passed, with the work that waits for them.
     pub(crate) fn expire(&mut self, now: Instant) -> Vec<PendingRequest> {
+        // These are committed, and wait only for this member's work, which grows with the data.
+        for (_, waiter) in &self.physical {
+            self.pending.allow(waiter.key, WHOLE_STATE_TIME_MAX);
+        }
         let late = self.pending.expire(now);
         let is_pending = |key: RequestKey| self.pending.contains(key);
         self.forwards.retain(now, is_pending);

@@ -6,6 +6,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
+use std::time::Duration;
 
 use super::origin::Origin;
 use super::writes::QueuedWrite;
@@ -105,6 +106,17 @@ impl Pending {
         }
     }
 
+    /// Gives a request at least this long from its begin.
+    pub(crate) fn allow(&mut self, key: RequestKey, time: Duration) {
+        if let Some(Some((number, request))) = self.slots.get_mut(key.slot as usize)
+            && *number == key.number
+            && request.deadline < request.begun + time
+        {
+            request.deadline = request.begun + time;
+            self.deadlines.push(Reverse((request.deadline, key)));
+        }
+    }
+
     /// Keeps a write that an evaluation consumes, if the client is one of this member. The copy leaves with its request.
     pub(crate) fn keep_write(&mut self, write: &QueuedWrite) {
         if let Some(Origin::Client(_)) = self.get(write.key).map(|request| request.origin) {
@@ -137,7 +149,9 @@ impl Pending {
             && deadline <= now
         {
             self.deadlines.pop();
-            late.extend(self.remove(key));
+            if self.get(key).is_some_and(|request| request.deadline <= now) {
+                late.extend(self.remove(key));
+            }
         }
         late
     }

@@ -362,6 +362,47 @@ fn physical_compaction_ends() {
     assert!((asked_at as i64..floor).contains(&through), "{through}");
 }
 
+/// Goal: a committed physical compaction outlasts its deadline, at a leader and at a follower.
+#[test]
+fn physical_compaction_timed_out() {
+    let mut load = Load::new(10_000, u64::MAX, 0);
+    load.puts = 100;
+    let mut group = Group::start(3, 1 << 20);
+    let (leader, follower) = (group.leader(), group.followers()[0]);
+    for asked in [leader, follower] {
+        for request in load.fill().into_iter().chain(load.fill()) {
+            group.call(leader, request).expect("a healthy group");
+        }
+        let revision = load.revisions + 1;
+        let driver = group.member(asked);
+        let mut request = driver.address(compact(revision, true));
+        request.deadline = driver.now + Duration::from_millis(1);
+        let (number, deadline) = (request.ticket.request, request.deadline);
+        driver.hand_in(Event::Requests(&mut vec![request]));
+        // Each member works for one turn at a time, so the commit comes long before the space is free.
+        while group.member(asked).shard.keyspace().compacted_revision() < revision as i64 {
+            for from in [leader, follower] {
+                let driver = group.member(from);
+                driver.hand_in(Event::Continue);
+                while driver.perform_one() {}
+                for (to, message) in std::mem::take(&mut driver.messages) {
+                    group.deliver(from, to, message);
+                }
+            }
+        }
+        let driver = group.member(asked);
+        assert!(driver.shard.keyspace().reclaimed_through() < revision as i64);
+        driver.now = deadline;
+        driver.tick();
+        group.settle();
+        let answer = group.member(asked).take(number);
+        assert!(
+            matches!(answer, Some((_, Ok(Response::Compact)))),
+            "{answer:?}"
+        );
+    }
+}
+
 /// Goal: a sweep ends although full turns add new keys ahead of it.
 #[test]
 fn sweep_overtakes_new_keys() {
