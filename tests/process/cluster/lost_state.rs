@@ -301,7 +301,7 @@ fn running_member_notices_lost_files() {
     fs::rename(&data, &moved).expect("renamed");
     let said = explain("renamed");
     assert!(
-        said.contains("intact") && !said.contains("replace"),
+        said.contains("Rename the directory back") && !said.contains("replace"),
         "{said}"
     );
     fs::rename(&moved, &data).expect("renamed");
