@@ -309,7 +309,8 @@ func TestSnapshotSlowClients(t *testing.T) {
 
 // TestSnapshotMemory: the versions that a snapshot sorts count as memory of its client. Sent messages do not count.
 func TestSnapshotMemory(t *testing.T) {
-	const keys, sortedBytes, buffersBytes = 1 << 16, 48 << 16, 3 << 20
+	// The versions fit into one run of the sort, which stays in memory.
+	const keys, sortedBytes, buffersBytes = 1 << 16, 64 << 20, 3 << 20
 	subject := member.Subject(t)
 	if member.Same(t, member.Newest(t), subject) {
 		t.Skip("etcd has no budget")
