@@ -157,6 +157,19 @@ pub fn release_free_pages() {
     }
 }
 
+/// Runs `work` while the arena of the largest allocations returns freed pages at once: small allocations cannot reuse them.
+/// Then runs [`release_free_pages`]. Blocks.
+pub(crate) fn releasing_pages<T>(work: impl FnOnce() -> T) -> T {
+    if let Ok(arenas) = tikv_jemalloc_ctl::arenas::narenas::read() {
+        let name = format!("arena.{}.dirty_decay_ms\0", arenas - 1);
+        // Ignores errors: the pages then return seconds later.
+        let _ = name.name().write(0_isize);
+    }
+    let result = work();
+    release_free_pages();
+    result
+}
+
 /// Runs [`release_free_pages`] on a background thread, unless one is at it.
 pub(crate) fn release_free_pages_in_background() {
     static IS_RUNNING: AtomicBool = AtomicBool::new(false);

@@ -97,8 +97,7 @@ pub(crate) fn import_etcd_data(config: &Config) -> Result<(), ImportError> {
     }
     // The buffers of the WAL files.
     heap::release_free_pages();
-    let state = database
-        .convert(&log, configuration.as_ref())
+    let state = heap::releasing_pages(|| database.convert(&log, configuration.as_ref()))
         .map_err(invalid)?;
     let revision = state.keyspace.committed_revision();
 
