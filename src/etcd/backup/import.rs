@@ -101,7 +101,7 @@ pub fn import<R: ReadAt + ?Sized>(
     let (mut last, mut base_count) = (FIRST_MAIN, 0);
     versions(file, compacted, &mut |key, record| {
         last = key.revision.main;
-        base_count += usize::from(bump > 0 || last < compacted);
+        base_count += usize::from(last < compacted || bump > 0 && record.version == 1);
         digest = xxh3_64_with_seed(&key.to_bytes(), digest);
         digest = xxh3_64_with_seed(record.key, digest);
         digest = xxh3_64_with_seed(record.value, digest);
@@ -241,7 +241,7 @@ struct Builder {
 }
 
 impl Builder {
-    /// `base_count` is the number of versions before the floor. Room that overwritten ones leave unused is never resident.
+    /// `base_count` estimates the keys that are live before the floor.
     fn new(mark: StateMark, base_count: usize) -> Result<Builder, StateError> {
         Ok(Builder {
             mark,

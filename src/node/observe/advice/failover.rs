@@ -16,7 +16,7 @@ const PRECISION: f64 = 0.1;
 pub struct Failover {
     /// Shortest and longest round trip that the successor's majority may have. `None` if too few followers were measured.
     range_ms: Option<[f64; 2]>,
-    /// Whether a leader has no connection to a voter.
+    /// Whether a leader has no connection to a member that may be a voter. `tune` knows only the learners that respond.
     misses_voter: bool,
 }
 
@@ -42,7 +42,7 @@ impl Failover {
     pub(super) fn text(&self, [shortest_ms, longest_ms]: [u64; 2]) -> String {
         let Some([near_ms, far_ms]) = self.range_ms else {
             return match self.misses_voter {
-                true => "no failover while the leader misses a member".into(),
+                true => "failover time unknown, because the leader misses a member".into(),
                 false => "failover time unknown".into(),
             };
         };
@@ -119,7 +119,10 @@ mod tests {
         check(&[0.2, 0.2, 0.2, 280.0, 280.0], "failover in about 250 ms");
         check(&[0.2, 0.2, 280.0, 280.0], "failover in about 1370 ms");
         check(&[0.2], "failover time unknown");
-        check(&[0.2, -0.3], "no failover while the leader misses a member");
+        check(
+            &[0.2, -0.3],
+            "failover time unknown, because the leader misses a member",
+        );
         check(&[0.2, 0.2, -0.2, 280.0], "failover in about 1370 ms");
         assert_eq!(
             Failover::read(&[], &[]).text([250, 250]),

@@ -96,7 +96,8 @@ impl Facts {
         if let Err(failure) = &self.status {
             let advice = match self.metrics.sum("kontiki_migration_foreign_urls") {
                 Some(_) => {
-                    "Until the promotion, the source of the migration serves all calls: run `kontiki migrate status`. If authentication is on, check --user."
+                    "Until the promotion, the source of the migration serves all calls: run `kontiki migrate status`. \
+                     If authentication is on, check --user. A login needs a leader."
                 }
                 None => "If authentication is on, check --user. A login needs a leader.",
             };
