@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use kontiki_client::flags::listed;
-use kontiki_client::{Client, Fallback, Settings};
+use kontiki_client::{Client, Fallback, Settings, in_parallel};
 use kontiki_engine::shard::event::MigrationRefusal;
 use kontiki_etcd::api::pb::kontiki::MigrationPhase;
 
@@ -160,11 +160,14 @@ impl Migrate {
         };
         // The other commands outlast a restart of the new cluster.
         if matches!(self.command, Command::Status) {
-            client.connect(client.deadline()).map_err(|error| {
-                Failure::error(format!(
+            let results = in_parallel(&mut client.split(false)?, |one| one.connect(one.deadline()));
+            if let [Err(error), ..] = &results[..]
+                && results.iter().all(Result::is_err)
+            {
+                return Err(Failure::error(format!(
                     "cannot reach the new cluster: {error}. Check --endpoints and the TLS flags"
-                ))
-            })?;
+                )));
+            }
         }
         let target = || -> Outcome<Target> {
             let mut target = Target::new(client);

@@ -129,6 +129,7 @@ func TestStatusOfWrongEndpoints(t *testing.T) {
 	m, wrong := newMigration(t, member.Newest(t), 1, false), member.FreeAddress(t)
 	for endpoints, want := range map[string]string{
 		list(m.target) + "," + wrong: "cannot use " + wrong,
+		wrong + "," + list(m.target): "cannot use " + wrong,
 		wrong:                        "cannot reach the new cluster",
 	} {
 		words := []string{"migrate", "status", "--from", list(m.source), "--endpoints", endpoints}
