@@ -151,16 +151,10 @@ impl<'a> Record<'a> {
             return Err(RecordError::Checksum { stored, computed });
         }
         let (record, rest) = bytes.split_at(record_end);
-        let header = RecordHeader {
-            version: record[VERSION_OFFSET],
-            kind: RecordKind::from_byte(record[KIND_OFFSET]).ok_or(RecordError::Kind {
-                kind: record[KIND_OFFSET],
-                version: record[VERSION_OFFSET],
-            })?,
-            length,
-            term: Term(u64_at(record, TERM_OFFSET)),
-            index: Index(u64_at(record, INDEX_OFFSET)),
-        };
+        let (kind, version) = (record[KIND_OFFSET], record[VERSION_OFFSET]);
+        RecordKind::from_byte(kind).ok_or(RecordError::Kind { kind, version })?;
+        let parsed = Record::trusted(record);
+        let header = parsed.header;
         if header.version == 0 || header.version > RECORD_VERSION {
             return Err(RecordError::Version {
                 version: header.version,
@@ -178,15 +172,7 @@ impl<'a> Record<'a> {
         if !zero {
             return Err(RecordError::NotZero);
         }
-        let body = &record[RECORD_HEADER_BYTES..archive_end];
-        Ok((
-            Record {
-                header,
-                body,
-                bytes: record,
-            },
-            rest,
-        ))
+        Ok((parsed, rest))
     }
 
     /// Reads the record at the start of `bytes`, which this process has encoded or parsed.

@@ -142,6 +142,11 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// Returns the limit of the recent entries, which only peers need.
+    fn recent_bytes(&self, has_peers: bool) -> usize {
+        usize::from(has_peers) * self.recent_bytes_max
+    }
+
     /// Returns whether this first member and a bare majority of the others may found the cluster.
     fn is_majority_enough(&self) -> bool {
         let is_restored =
@@ -260,11 +265,7 @@ impl Shard {
         }
         log.set_hard_state(raft.hard_state());
         let has_peers = has_others(id, raft.membership().members());
-        log.keep_recent(if has_peers {
-            settings.recent_bytes_max
-        } else {
-            0
-        });
+        log.keep_recent(settings.recent_bytes(has_peers));
         Shard {
             raft,
             outputs: Vec::new(),

@@ -5,7 +5,7 @@
 //! Runs on the shard's core.
 //!
 //! ```text
-//! stage_*  ->  [batch][batch][batch]  ->  commit()  ->  the caller copies and syncs  ->  durable()
+//! stage_*  ->  [staged][staged][...]  ->  commit()  ->  the caller copies and syncs  ->  durable()
 //!                                            |
 //!                                            +-> the segment is full: open_segment(), write, sync, segment_opened()
 //! ```
@@ -31,7 +31,7 @@ use crate::wal::record::{COMMIT_HEADER_BYTES, CommitHeader, CommitSequence, comm
 use crate::wal::recover::Recovered;
 use crate::wal::retain::{Catalog, Location};
 use crate::wal::segment::{Geometry, LogIdentity, SegmentHeader, SegmentSequence};
-use crate::wal::stage::{Batch, StageError, Staging};
+use crate::wal::stage::{StageError, StagedCommit, Staging};
 
 /// Commits that must carry a changed term or vote before it may be used: no single bad block forgets it.
 const HARD_STATE_COPIES: u8 = 2;
@@ -62,7 +62,7 @@ pub struct Appender {
     hard_state_durable: u8,
     /// Whether the last commit only vouches for the one before it, or there is none.
     sealed: bool,
-    /// Seals that overtook staged batches. The commit numbers that callers wait for do not count them.
+    /// Seals that overtook staged commits. The commit numbers that callers wait for do not count them.
     overtaking_seals: u64,
     /// Bytes of entries staged and recovered.
     entry_bytes: u64,
@@ -394,8 +394,8 @@ impl Appender {
         if self.free_bytes() < size_bytes {
             return CommitStep::OpenSegment(self.next_segment);
         }
-        let batch = self.staging.take(self.last_index);
-        CommitStep::Commit(self.place(batch))
+        let staged = self.staging.take(self.last_index);
+        CommitStep::Commit(self.place(staged))
     }
 
     /// Takes a seal that overtakes the staged records, while these wait for a segment. Returns `None` if the last commit
@@ -410,12 +410,12 @@ impl Appender {
         if self.sealed || self.free_bytes() < PAGE_SIZE_BYTES || is_omitted.contains(&true) {
             return None;
         }
-        let mut batch = self
+        let mut staged = self
             .staging
             .new_seal(self.hard_state.term, self.placed_index);
-        batch.durable_index = self.durable_index;
+        staged.durable_index = self.durable_index;
         self.overtaking_seals += 1;
-        Some(self.place(batch))
+        Some(self.place(staged))
     }
 
     /// Returns the bytes after the last commit of the active segment.
@@ -424,27 +424,27 @@ impl Appender {
         self.active.as_ref().map_or(0, free)
     }
 
-    /// Makes the next commit of a batch that fits into the active segment.
-    fn place(&mut self, batch: Batch) -> Commit {
-        let active = self.active.as_mut().expect("the batch fits");
-        let body_length = batch.body_length;
+    /// Makes the next commit of staged records that fit into the active segment.
+    fn place(&mut self, staged: StagedCommit) -> Commit {
+        let active = self.active.as_mut().expect("the commit fits");
+        let body_length = staged.body_length;
         let size_bytes = commit_size_bytes(body_length as u64);
         let sequence = self.next_commit;
         let header = CommitHeader {
             salt: active.header.salt,
             sequence,
             body_length: u32::try_from(body_length).expect("a commit is smaller than a segment"),
-            record_count: batch.record_count,
-            // Entries that a later batch voids are still in this one: a commit index beyond what stays
+            record_count: staged.record_count,
+            // Entries that a later commit voids are still in this one: a commit index beyond what stays
             // would, after a crash between the two, declare the voided ones committed.
             hard_state: HardState {
-                commit: self.hard_state.commit.min(batch.durable_index),
+                commit: self.hard_state.commit.min(staged.durable_index),
                 ..self.hard_state
             },
             durable_mark: self.durable_commit,
         };
         let mut header_bytes = Box::new([0; COMMIT_HEADER_BYTES]);
-        self.chain = header.write(self.chain, &batch.parts, &mut header_bytes);
+        self.chain = header.write(self.chain, &staged.parts, &mut header_bytes);
         let (segment, offset) = (active.header.sequence, active.offset);
         active.offset += size_bytes;
         self.catalog.add_commit(
@@ -453,15 +453,15 @@ impl Appender {
                 offset,
                 commit: sequence,
             },
-            batch.extent,
+            staged.extent,
         );
         self.next_commit = sequence.next();
-        self.placed_index = batch.placed_index;
+        self.placed_index = staged.placed_index;
         self.hard_state_placed = HARD_STATE_COPIES.min(self.hard_state_placed + 1);
-        self.sealed = batch.is_seal;
+        self.sealed = staged.is_seal;
         self.flight = Flight::Commit {
             sequence,
-            durable_index: batch.durable_index,
+            durable_index: staged.durable_index,
             hard_state_version: self.hard_state_version,
             size_bytes: (body_length + COMMIT_HEADER_BYTES) as u64,
         };
@@ -469,10 +469,10 @@ impl Appender {
             sequence,
             segment,
             offset,
-            last_index: batch.placed_index,
-            record_count: batch.record_count,
+            last_index: staged.placed_index,
+            record_count: staged.record_count,
             header: header_bytes,
-            records: batch.parts,
+            records: staged.parts,
             body_length,
         }
     }
@@ -578,8 +578,8 @@ impl Appender {
 
     /// The commit that what was staged last will be in.
     fn last_staged_commit(&self) -> CommitSequence {
-        let batches_before = self.staging.batch_count() as u64 - 1;
-        CommitSequence(self.next_commit.0 - self.overtaking_seals + batches_before)
+        let commits_before = self.staging.commit_count() as u64 - 1;
+        CommitSequence(self.next_commit.0 - self.overtaking_seals + commits_before)
     }
 }
 

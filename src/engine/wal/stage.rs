@@ -22,19 +22,19 @@ use crate::wal::segment::Geometry;
 pub(crate) struct Staging {
     geometry: Geometry,
     encoder: Encoder,
-    batches: VecDeque<Batch>,
-    /// Newest entries, which are in no range yet, and room for more. They belong to the last of `batches`.
+    commits: VecDeque<StagedCommit>,
+    /// Newest entries, which are in no range yet, and room for more. They belong to the last of `commits`.
     chunk: BytesMut,
     chunk_entry_count: usize,
     recent: Recent,
-    /// Bytes of all batches and of the commit in flight.
+    /// Bytes of the staged commits and of the one in flight.
     size_bytes: u64,
-    /// Empty list of the last commit, for the next batch.
+    /// Empty list of the last commit, for the next commit.
     spare_parts: Vec<Bytes>,
 }
 
-/// Records that will be one commit.
-pub(crate) struct Batch {
+/// Records that wait to become one commit.
+pub(crate) struct StagedCommit {
     /// Ranges with the records.
     pub(crate) parts: Vec<Bytes>,
     /// Size of the records.
@@ -43,7 +43,7 @@ pub(crate) struct Batch {
     pub(crate) extent: Extent,
     /// Last index of the log after these records.
     pub(crate) placed_index: Index,
-    /// The same, lowered by records that were staged later: the highest index that becomes durable with this batch and
+    /// The same, lowered by records that were staged later: the highest index that becomes durable with this commit and
     /// still counts.
     pub(crate) durable_index: Index,
     pub(crate) is_seal: bool,
@@ -54,7 +54,7 @@ impl Staging {
         Staging {
             geometry,
             encoder: Encoder::new(geometry.entry_size_bytes_max()),
-            batches: VecDeque::new(),
+            commits: VecDeque::new(),
             chunk: BytesMut::new(),
             chunk_entry_count: 0,
             recent: Recent::default(),
@@ -63,7 +63,7 @@ impl Staging {
         }
     }
 
-    /// Encodes an entry into the last batch, or into a new one. Returns the size of its record.
+    /// Encodes an entry into the last commit, or into a new one. Returns the size of its record.
     pub(crate) fn entry<T: Body>(
         &mut self,
         term: Term,
@@ -77,8 +77,8 @@ impl Staging {
             None => self.encode_elsewhere(term, index, body)?,
         };
         self.size_bytes += size_bytes as u64;
-        let batch = self.batches.back_mut().expect("one is open");
-        batch.add_entries(index, 1, size_bytes);
+        let commit = self.commits.back_mut().expect("one is open");
+        commit.add_entries(index, 1, size_bytes);
         Ok(size_bytes)
     }
 
@@ -112,7 +112,7 @@ impl Staging {
         Ok(range.len())
     }
 
-    /// Turns the entries of the chunk into a range for their batch and for the recent entries.
+    /// Turns the entries of the chunk into a range for their commit and for the recent entries.
     fn share_chunk(&mut self) {
         if self.chunk_entry_count > 0 {
             let count = std::mem::take(&mut self.chunk_entry_count);
@@ -123,8 +123,8 @@ impl Staging {
 
     fn add_part(&mut self, records: Records) {
         self.recent.push(&records);
-        let batch = self.batches.back_mut().expect("one is open");
-        batch.parts.push(records.into_bytes());
+        let commit = self.commits.back_mut().expect("one is open");
+        commit.parts.push(records.into_bytes());
     }
 
     /// Takes consecutive entries that another member encoded, for which [`Self::has_room_for`] has found room.
@@ -134,23 +134,23 @@ impl Staging {
         let (mut first, last) = (records.first_index(), records.last_index());
         let mut sizes = records.iter().map(|record| record.bytes.len());
         while first <= last {
-            let batch = self.open(Index(first.0 - 1));
+            let commit = self.open(Index(first.0 - 1));
             let (mut count, mut size_bytes) = (0, 0);
-            while (count == 0 || COMMIT_HEADER_BYTES + batch.body_length + size_bytes < soft)
+            while (count == 0 || COMMIT_HEADER_BYTES + commit.body_length + size_bytes < soft)
                 && let Some(size) = sizes.next()
             {
                 (count, size_bytes) = (count + 1, size_bytes + size);
             }
-            batch.add_entries(first, count, size_bytes);
-            let part = records.between(first, batch.placed_index);
-            first = batch.placed_index.next();
+            commit.add_entries(first, count, size_bytes);
+            let part = records.between(first, commit.placed_index);
+            first = commit.placed_index.next();
             self.size_bytes += size_bytes as u64;
             self.add_part(part.expect("they were counted"));
         }
     }
 
     /// Whether [`Self::records`] would take records of these sizes one after the other, and leave the reserve.
-    /// Each counts as if it began a batch.
+    /// Each counts as if it began a commit.
     pub(crate) fn has_room_for(&self, record_sizes: impl IntoIterator<Item = usize>) -> bool {
         // Records are padded, and so is the largest one.
         let largest = RECORD_HEADER_BYTES as u64 + self.geometry.entry_size_bytes_max();
@@ -170,15 +170,15 @@ impl Staging {
     /// Voids every entry above `after`, staged ones included.
     pub(crate) fn truncate(&mut self, term: Term, after: Index) -> Result<(), StageError> {
         self.check_room()?;
-        for batch in &mut self.batches {
-            batch.durable_index = after.min(batch.durable_index);
+        for commit in &mut self.commits {
+            commit.durable_index = after.min(commit.durable_index);
         }
-        let batch = self.mark(RecordKind::Truncate, term, after, after);
-        let lowest = batch
+        let commit = self.mark(RecordKind::Truncate, term, after, after);
+        let lowest = commit
             .extent
             .cut_after
             .map_or(after, |lowest| lowest.min(after));
-        batch.extent.cut_after = Some(lowest);
+        commit.extent.cut_after = Some(lowest);
         Ok(())
     }
 
@@ -207,53 +207,53 @@ impl Staging {
         if let Some(after) = cut_after {
             self.truncate(leader, after)?;
         }
-        let batch = self.mark(RecordKind::Checkpoint, term, index, index);
+        let commit = self.mark(RecordKind::Checkpoint, term, index, index);
         // So that nothing behind the mark is looked for before it.
-        batch.extent.cut_after.get_or_insert(index);
+        commit.extent.cut_after.get_or_insert(index);
         Ok(())
     }
 
-    /// Adds a record without a body, in a log that ends at `last_index`. Returns its batch.
+    /// Adds a record without a body, in a log that ends at `last_index`. Returns its commit.
     fn mark(
         &mut self,
         kind: RecordKind,
         term: Term,
         index: Index,
         last_index: Index,
-    ) -> &mut Batch {
+    ) -> &mut StagedCommit {
         self.share_chunk();
         self.size_bytes += RECORD_HEADER_BYTES as u64;
-        let batch = self.open(last_index);
-        batch.add_mark(kind, term, index, last_index);
-        batch
+        let commit = self.open(last_index);
+        commit.add_mark(kind, term, index, last_index);
+        commit
     }
 
-    /// A seal, in a batch of its own.
+    /// A seal, in a commit of its own.
     pub(crate) fn seal(&mut self, term: Term, last_index: Index) {
         assert!(self.is_empty(), "a seal behind staged records");
-        let batch = self.new_seal(term, last_index);
-        self.batches.push_back(batch);
+        let commit = self.new_seal(term, last_index);
+        self.commits.push_back(commit);
     }
 
-    /// Returns the batch of a seal, without queueing it.
-    pub(crate) fn new_seal(&mut self, term: Term, last_index: Index) -> Batch {
-        let mut batch = self.new_batch(last_index);
-        batch.is_seal = true;
-        batch.add_mark(RecordKind::Seal, term, last_index, last_index);
+    /// Returns the commit of a seal, without queueing it.
+    pub(crate) fn new_seal(&mut self, term: Term, last_index: Index) -> StagedCommit {
+        let mut commit = self.new_commit(last_index);
+        commit.is_seal = true;
+        commit.add_mark(RecordKind::Seal, term, last_index, last_index);
         self.size_bytes += RECORD_HEADER_BYTES as u64;
-        batch
+        commit
     }
 
     pub(crate) fn is_seal_first(&self) -> bool {
-        self.batches.front().is_some_and(|batch| batch.is_seal)
+        self.commits.front().is_some_and(|commit| commit.is_seal)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.batches.is_empty()
+        self.commits.is_empty()
     }
 
-    pub(crate) fn batch_count(&self) -> usize {
-        self.batches.len()
+    pub(crate) fn commit_count(&self) -> usize {
+        self.commits.len()
     }
 
     /// Bytes staged or in flight.
@@ -261,15 +261,15 @@ impl Staging {
         self.size_bytes
     }
 
-    /// Bytes of the records of the oldest batch.
+    /// Bytes of the records of the oldest commit.
     pub(crate) fn first_body_length(&self) -> Option<usize> {
-        self.batches.front().map(|batch| batch.body_length)
+        self.commits.front().map(|commit| commit.body_length)
     }
 
     /// Returns the record that was staged last, which has this size.
     pub(crate) fn last_record(&self, size_bytes: usize) -> Option<Record<'_>> {
         let bytes: &[u8] = match self.chunk_entry_count {
-            0 => self.batches.back()?.parts.last()?,
+            0 => self.commits.back()?.parts.last()?,
             _ => &self.chunk,
         };
         Some(Record::trusted(&bytes[bytes.len() - size_bytes..]))
@@ -286,16 +286,16 @@ impl Staging {
         self.recent.release(replicated);
     }
 
-    /// The oldest batch; one without records, in a log that ends at `last_index`, when none is staged.
-    pub(crate) fn take(&mut self, last_index: Index) -> Batch {
+    /// The oldest commit; one without records, in a log that ends at `last_index`, when none is staged.
+    pub(crate) fn take(&mut self, last_index: Index) -> StagedCommit {
         self.share_chunk();
-        match self.batches.pop_front() {
-            Some(batch) => batch,
-            None => self.new_batch(last_index),
+        match self.commits.pop_front() {
+            Some(commit) => commit,
+            None => self.new_commit(last_index),
         }
     }
 
-    /// A batch of `size_bytes` is durable, and its parts are free.
+    /// A commit of `size_bytes` is durable, and its parts are free.
     pub(crate) fn give_back(&mut self, mut parts: Vec<Bytes>, size_bytes: u64) {
         self.size_bytes -= size_bytes;
         parts.clear();
@@ -311,31 +311,31 @@ impl Staging {
         Ok(())
     }
 
-    /// The last batch, a new one unless the last takes another record. It stays where it is: a batch is
+    /// The last commit, a new one unless the last takes another record. It stays where it is: a commit is
     /// larger than some records.
-    fn open(&mut self, last_index: Index) -> &mut Batch {
+    fn open(&mut self, last_index: Index) -> &mut StagedCommit {
         let soft = self.geometry.commit_size_soft_bytes();
-        let open = |batch: &Batch| {
-            ((COMMIT_HEADER_BYTES + batch.body_length) as u64) < soft && !batch.is_seal
+        let open = |commit: &StagedCommit| {
+            ((COMMIT_HEADER_BYTES + commit.body_length) as u64) < soft && !commit.is_seal
         };
-        if !self.batches.back().is_some_and(open) {
+        if !self.commits.back().is_some_and(open) {
             self.share_chunk();
-            let batch = self.new_batch(last_index);
-            self.batches.push_back(batch);
+            let commit = self.new_commit(last_index);
+            self.commits.push_back(commit);
         }
-        self.batches.back_mut().expect("there is one now")
+        self.commits.back_mut().expect("there is one now")
     }
 
-    /// Takes back a batch that was opened for a record that could not be encoded.
+    /// Takes back a commit that was opened for a record that could not be encoded.
     fn drop_empty(&mut self) {
-        if let Some(batch) = self.batches.pop_back_if(|batch| batch.record_count == 0) {
-            self.give_back(batch.parts, COMMIT_HEADER_BYTES as u64);
+        if let Some(commit) = self.commits.pop_back_if(|commit| commit.record_count == 0) {
+            self.give_back(commit.parts, COMMIT_HEADER_BYTES as u64);
         }
     }
 
-    fn new_batch(&mut self, last_index: Index) -> Batch {
+    fn new_commit(&mut self, last_index: Index) -> StagedCommit {
         self.size_bytes += COMMIT_HEADER_BYTES as u64;
-        Batch {
+        StagedCommit {
             parts: std::mem::take(&mut self.spare_parts),
             body_length: 0,
             record_count: 0,
@@ -347,7 +347,7 @@ impl Staging {
     }
 }
 
-impl Batch {
+impl StagedCommit {
     fn add_entries(&mut self, first: Index, count: u32, size_bytes: usize) {
         self.record_count += count;
         self.body_length += size_bytes;

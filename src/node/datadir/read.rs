@@ -302,12 +302,12 @@ pub fn read_part(
     size: usize,
     mode: WriteMode,
 ) -> Result<Vec<u8>, DirectoryError> {
-    let file = File::open(path).map_err(|source| failed(path, "open the file", source))?;
     // Each direct commit would have to drop the cached pages of its range.
-    if mode != WriteMode::Direct
-        && let Ok(bytes) = mmap::copy_out(&file, offset, size)
-    {
-        return Ok(bytes);
+    if mode != WriteMode::Direct {
+        let file = File::open(path).map_err(|source| failed(path, "open the file", source))?;
+        if let Ok(bytes) = mmap::copy_out(&file, offset, size) {
+            return Ok(bytes);
+        }
     }
     // A mapping reports neither the cause of an error nor its page.
     read_segment(path, |file| copy_of(file, offset, size))

@@ -87,11 +87,7 @@ impl Shard {
                     Output::Removed => self.end = Some(EndReason::Removed),
                     Output::MembershipChanged(membership) => {
                         self.group.has_peers = has_others(self.raft.id(), membership.members());
-                        let size_bytes = if self.group.has_peers {
-                            self.settings.recent_bytes_max
-                        } else {
-                            0
-                        };
+                        let size_bytes = self.settings.recent_bytes(self.group.has_peers);
                         self.storage.log.keep_recent(size_bytes);
                     }
                     Output::TransferAbandoned { to } => self.move_abandoned(to),

@@ -84,13 +84,10 @@ impl Shard {
             self.group.sending.forget(to);
         }
         let waits = self.group.sending.lagging.contains_key(&to);
-        match self
-            .storage
-            .log
-            .recent(append.prev.index.next(), append.last())
-        {
-            Some(records) if !waits => self.push_raft(to, message, records),
-            _ => {
+        let (first, log) = (append.prev.index.next(), &mut self.storage.log);
+        match (!waits).then(|| log.recent(first, append.last())).flatten() {
+            Some(records) => self.push_raft(to, message, records),
+            None => {
                 let lagging = self.group.sending.lagging.entry(to).or_default();
                 // More is not in raft's window. What is left out is found missing, and sent again.
                 if lagging.messages.len() <= RAFT_INFLIGHT_FRAMES_MAX {
