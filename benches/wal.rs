@@ -1,4 +1,4 @@
-//! The log on a real disk: what a commit costs, in both ways to write, side by side.
+//! The log on a real disk: what a commit costs, in each write mode, side by side.
 //!
 //! `cargo bench --bench wal` prints one line per run and a summary; without `--bench`, or with `--test`, it
 //! runs small, as a test. What is compared is interleaved, each figure is the median of the repetitions,
@@ -22,7 +22,7 @@ use kontiki::runtime::placement::{CoreRequest, choose, start};
 use kontiki::runtime::{executor, mailbox, preflight};
 use kontiki::wal::{Appender, CommitStep, Geometry, LogIdentity, PreparedSegment};
 
-const MODES: [WriteMode; 2] = [WriteMode::Mapped, WriteMode::Written];
+const MODES: [WriteMode; 3] = WriteMode::ALL;
 /// Size of a record's archive; with its header the record has about 300 bytes.
 const VALUE_BYTES: usize = 256;
 const RECORD_BYTES: f64 = 300.0;
@@ -193,7 +193,7 @@ fn main() {
         .last()
         .expect("one");
 
-    let mut results: [Vec<Figures>; 2] = [Vec::new(), Vec::new()];
+    let mut results: [Vec<Figures>; MODES.len()] = Default::default();
     for repetition in 0..scale.repetitions {
         for (mode, results) in MODES.into_iter().zip(&mut results) {
             let figures = run(cpu, &base, mode, scale);
@@ -503,28 +503,27 @@ fn median(mut values: Vec<f64>) -> f64 {
 }
 
 /// The medians side by side, and the gates.
-fn report(results: &[Vec<Figures>; 2]) {
+fn report(results: &[Vec<Figures>; MODES.len()]) {
     let medians = results.each_ref().map(|runs| {
         std::array::from_fn::<f64, FIGURES, _>(|figure| {
             median(runs.iter().map(|run| run[figure].1).collect())
         })
     });
-    println!("\n{:<46} {:>12} {:>12}", "median", "mapped", "written");
+    let names = MODES.map(|mode| format!(" {:>12}", mode.name())).concat();
+    let cells = |values: [f64; MODES.len()]| values.map(|it| format!(" {it:>12.2}")).concat();
+    println!("\n{:<46}{names}", "median");
     for (position, (name, _)) in results[0][0].iter().enumerate() {
-        let [mapped, written] = medians.each_ref().map(|figures| figures[position]);
-        println!("{name:<46} {mapped:>12.2} {written:>12.2}");
+        let values = medians.each_ref().map(|figures| figures[position]);
+        println!("{name:<46}{}", cells(values));
     }
-    println!(
-        "\n{:<46} {:>12} {:>12}  gate (mapped)",
-        "derived", "mapped", "written"
-    );
+    println!("\n{:<46}{names}  gate ({})", "derived", MODES[0].name());
     let gate = |name: &str,
                 bound: &str,
                 figure: &dyn Fn(&[f64; FIGURES]) -> f64,
                 holds: &dyn Fn(f64) -> bool| {
-        let [mapped, written] = medians.each_ref().map(figure);
-        let verdict = if holds(mapped) { "holds" } else { "MISSED" };
-        println!("{name:<46} {mapped:>12.2} {written:>12.2}  {bound}: {verdict}");
+        let values = medians.each_ref().map(figure);
+        let verdict = if holds(values[0]) { "holds" } else { "MISSED" };
+        println!("{name:<46}{}  {bound}: {verdict}", cells(values));
     };
     gate("device bytes / payload bytes", "< 1.6", &|f| f[0], &|x| {
         x < 1.6

@@ -77,7 +77,7 @@ pub(super) fn measure(
                 // Some disks compress or deduplicate.
                 fastrand::fill(&mut commit);
                 let start = clock.now();
-                file.commit(place * commit.len() as u64, &commit);
+                file.try_commit(place * commit.len() as u64, &commit)?;
                 latencies.saturating_record(clock.now().since(start).as_nanos() as u64);
                 if start >= end {
                     break;

@@ -165,7 +165,7 @@ fn write<B: Parts>(mode: WriteMode, mut jobs: Receiver<LogJob<B>>, done: &Sender
         let completed = match job {
             LogJob::Open(PreparedSegment { sequence, path, .. }) => {
                 file = Some(LogFile::open(
-                    path,
+                    &path,
                     file.as_ref().map_or(mode, LogFile::mode),
                 ));
                 LogDone::Opened { sequence }

@@ -93,17 +93,47 @@ pub struct LogFile {
     gathered: PageBuffer,
 }
 
+/// Failed call on a segment.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot {action} the log: {source}")]
+pub struct LogFileError {
+    action: &'static str,
+    source: io::Error,
+}
+
+impl LogFileError {
+    fn of(action: &'static str) -> impl Fn(io::Error) -> LogFileError {
+        move |source| LogFileError { action, source }
+    }
+
+    fn stop(&self, path: &Path) -> ! {
+        fatal(format_args!(
+            "{}: {self}. Acknowledged writes are safe; others may be lost",
+            path.display()
+        ))
+    }
+}
+
+impl From<LogFileError> for io::Error {
+    fn from(error: LogFileError) -> io::Error {
+        error.source
+    }
+}
+
 impl LogFile {
-    pub(super) fn open(path: PathBuf, mode: WriteMode) -> LogFile {
+    pub(super) fn open(path: &Path, mode: WriteMode) -> LogFile {
+        LogFile::try_open(path, mode).unwrap_or_else(|error| error.stop(path))
+    }
+
+    pub(super) fn try_open(path: &Path, mode: WriteMode) -> Result<LogFile, LogFileError> {
+        let failed = LogFileError::of("open");
         let mut options = File::options();
         let options = options.read(true).write(true).custom_flags(libc::O_DSYNC);
-        let file = options
-            .open(&path)
-            .unwrap_or_else(|error| stop(&path, "open", &error));
+        let file = options.open(path).map_err(&failed)?;
         let map = (mode == WriteMode::Mapped).then(|| MappedSegment::map(&file));
-        let map = map.and_then(|map| map.inspect_err(|error| note_unmapped(&path, error)).ok());
+        let map = map.and_then(|map| map.inspect_err(|error| note_unmapped(path, error)).ok());
         let mut log = LogFile {
-            path,
+            path: path.to_owned(),
             mode,
             file,
             direct: None,
@@ -112,15 +142,15 @@ impl LogFile {
             gathered: PageBuffer::new(),
         };
         if mode == WriteMode::Direct {
-            match options.custom_flags(libc::O_DIRECT).open(&log.path) {
+            match options.custom_flags(libc::O_DIRECT).open(path) {
                 Ok(direct) => log.direct = Some(direct),
                 Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
                     log.note_no_direct(&error)
                 }
-                Err(error) => stop(&log.path, "open", &error),
+                Err(error) => return Err(failed(error)),
             }
         }
-        log
+        Ok(log)
     }
 
     /// Returns the mode for further segments: `written` if the file system has refused `direct`.
@@ -129,8 +159,37 @@ impl LogFile {
         self.mode
     }
 
-    /// Returns once the bytes are durable at `offset`.
-    pub fn commit(&mut self, offset: u64, bytes: &impl Parts) {
+    /// Returns once the bytes are durable at `offset`. Waits as long as the disk has no room: file systems that share
+    /// blocks between copies of a file need new ones for the first write to each. Meanwhile the shard sees a disk that
+    /// hangs, and the member leads no more.
+    pub(super) fn commit(&mut self, offset: u64, bytes: &impl Parts) {
+        let mut is_full = false;
+        while let Err(error) = self.try_commit(offset, bytes) {
+            if !is_out_of_space(&error.source) {
+                error.stop(&self.path);
+            }
+            if !std::mem::replace(&mut is_full, true) {
+                tracing::error!(
+                    "{}: cannot write the log because the disk is full; retrying until space is freed: {}",
+                    self.path.display(),
+                    error.source
+                );
+            }
+            pause(SPACE_RETRY);
+        }
+        if is_full {
+            tracing::info!(
+                "{}: the disk has free space again; log writes have resumed",
+                self.path.display()
+            );
+        }
+    }
+
+    /// Makes the bytes durable at `offset`.
+    ///
+    /// # Errors
+    /// A write or a sync has failed. Only a lack of space allows another attempt.
+    pub fn try_commit(&mut self, offset: u64, bytes: &impl Parts) -> Result<(), LogFileError> {
         if let Some(map) = self.map.take() {
             // An empty write waits for a frozen file system. A store would wait with a lock that the cores need too: always
             // before Linux 6.7, and with any kernel if the cache has lost the page.
@@ -142,11 +201,14 @@ impl LogFile {
             });
             match map.copy_in(offset, bytes.parts()) {
                 Ok(map) => match self.file.sync_data() {
-                    Ok(()) => return self.prepare_next(map, offset + size, dirtied_max),
+                    Ok(()) => {
+                        self.prepare_next(map, offset + size, dirtied_max);
+                        return Ok(());
+                    }
                     Err(error) if is_out_of_space(&error) => note_unmapped(&self.path, &error),
-                    Err(error) => stop(&self.path, "sync", &error),
+                    Err(error) => return Err(LogFileError::of("sync")(error)),
                 },
-                // The write gets the cause, or waits for space.
+                // The write gets the cause.
                 Err(error) => note_unmapped(&self.path, &error),
             }
         }
@@ -155,35 +217,37 @@ impl LogFile {
         bytes
             .parts()
             .for_each(|part| self.gathered.extend_from_slice(part));
-        if !self.write_direct(offset) {
-            self.write(offset, &self.gathered);
+        if !self.write_direct(offset)? {
+            let written = self.file.write_all_at(&self.gathered, offset);
+            written.map_err(LogFileError::of("write"))?;
         }
         if self.gathered.capacity() > GATHERED_BYTES_KEPT_MAX {
             self.gathered = PageBuffer::new();
         }
+        Ok(())
     }
 
     /// Returns whether the gathered bytes are durable at `offset` by a direct write.
-    fn write_direct(&mut self, offset: u64) -> bool {
+    fn write_direct(&mut self, offset: u64) -> Result<bool, LogFileError> {
         let Some(direct) = &self.direct else {
-            return false;
+            return Ok(false);
         };
         match direct
             .write_all_at(&self.gathered, offset)
             .map(|()| direct.sync_data())
         {
-            Ok(Ok(())) => return true,
-            // The next write waits for space.
+            Ok(Ok(())) => return Ok(true),
+            // The next write finds out whether there is space.
             Ok(Err(error)) | Err(error) if is_out_of_space(&error) => {}
             // The device's blocks may be larger than a page.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
                 self.note_no_direct(&error)
             }
-            Err(error) => stop(&self.path, "write", &error),
-            Ok(Err(error)) => stop(&self.path, "sync", &error),
+            Err(error) => return Err(LogFileError::of("write")(error)),
+            Ok(Err(error)) => return Err(LogFileError::of("sync")(error)),
         }
         self.direct = None;
-        false
+        Ok(false)
     }
 
     fn note_no_direct(&mut self, error: &io::Error) {
@@ -208,30 +272,6 @@ impl LogFile {
         }
         self.map.insert(map).advance(end);
     }
-
-    /// Writes the bytes. Waits as long as the disk has no room: file systems that share blocks between copies of a file
-    /// need new ones for the first write to each. Meanwhile the shard sees a disk that hangs, and the member leads no more.
-    fn write(&self, offset: u64, bytes: &[u8]) {
-        let mut is_full = false;
-        while let Err(error) = self.file.write_all_at(bytes, offset) {
-            if !is_out_of_space(&error) {
-                stop(&self.path, "write", &error);
-            }
-            if !std::mem::replace(&mut is_full, true) {
-                tracing::error!(
-                    "{}: cannot write the log because the disk is full; retrying until space is freed: {error}",
-                    self.path.display()
-                );
-            }
-            pause(SPACE_RETRY);
-        }
-        if is_full {
-            tracing::info!(
-                "{}: the disk has free space again; log writes have resumed",
-                self.path.display()
-            );
-        }
-    }
 }
 
 fn note_unmapped(path: &Path, error: &io::Error) {
@@ -239,13 +279,6 @@ fn note_unmapped(path: &Path, error: &io::Error) {
         "{}: cannot use a mapping of this log segment, so it is written instead: {error}",
         path.display()
     );
-}
-
-fn stop(path: &Path, action: &str, error: &io::Error) -> ! {
-    fatal(format_args!(
-        "{}: cannot {action} the log: {error}. Acknowledged writes are safe; others may be lost",
-        path.display()
-    ))
 }
 
 #[cfg(test)]
@@ -258,7 +291,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(&file, vec![0; 1 << 20]).expect("written");
         file.as_file().sync_all().expect("synced");
-        let mut log = LogFile::open(file.path().to_owned(), WriteMode::Direct);
+        let mut log = LogFile::open(file.path(), WriteMode::Direct);
         log.commit(PAGE_SIZE_BYTES, &vec![1; PAGE_SIZE_BYTES as usize]);
         if let Some(direct) = &log.direct {
             let flags = rustix::fs::fcntl_getfl(direct).expect("its flags");
@@ -285,7 +318,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(&file, vec![0; 16 << 20]).expect("written");
         file.as_file().sync_all().expect("synced");
-        let mut log = LogFile::open(file.path().to_owned(), WriteMode::Mapped);
+        let mut log = LogFile::open(file.path(), WriteMode::Mapped);
         for first_page in [1_000, 3_000] {
             drop_cached_pages(file.as_file());
             io::copy(&mut file.reopen().expect("opened"), &mut io::sink()).expect("read");

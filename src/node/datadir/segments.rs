@@ -319,7 +319,7 @@ pub fn trial_segment(directory: &Path, size_bytes: u64, mode: WriteMode) -> io::
     bulk::disable_copy_on_write(&file);
     let log = file
         .set_len(size_bytes)
-        .map(|()| LogFile::open(path.clone(), mode));
+        .and_then(|()| Ok(LogFile::try_open(&path, mode)?));
     std::fs::remove_file(path)?;
     write_zeros(&file, size_bytes, mode)?;
     file.sync_all()?;
