@@ -204,7 +204,7 @@ func outlastFreeze(t *testing.T, m *member.Member, path string) {
 		writes.Go(func() { _, _ = l.Put(l.soon(), "large", strings.Repeat("v", 200<<10)) })
 		begun := time.Now()
 		l.check(l.Get(l.soon(), "k/000000001"))
-		for _, route := range []string{"/health", "/metrics"} {
+		for _, route := range []string{"/health", "/livez", "/metrics"} {
 			response, err := http.DefaultClient.Do(member.Must(http.NewRequestWithContext(l.soon(), "GET", m.URL()+route, nil)))
 			l.check(nil, err)
 			_ = response.Body.Close()
