@@ -77,7 +77,15 @@ const IMPURE: &[&str] = &[
 const OWNERS: &[(&str, &str, &[&str])] = &[
     ("engine", "fastrand", &["base/"]),
     ("node", "glommio", &["io/scheduler.rs"]),
-    ("node", "io_uring", &["io/reactor/ring.rs", "io/backend.rs"]),
+    (
+        "node",
+        "io_uring",
+        &[
+            "io/reactor/ring.rs",
+            "io/reactor/transfers.rs",
+            "io/backend.rs",
+        ],
+    ),
     ("node", "hyper", &["rpc/"]),
     ("node", "kontiki_http2", &["rpc/", "wire/", "calls/relay/"]),
 ];

@@ -8,6 +8,14 @@ use kontiki_engine::base::limits::{CONNECTION_DRAIN_SECONDS_MAX, KIB, MIB};
 
 /// Buffer for one read of a client's socket.
 pub const EDGE_READ_BUFFER_BYTES: usize = 64 * KIB as usize;
+/// Ready clients from which a core receives and sends in batches. For fewer, plain calls are as cheap, and leave earlier.
+pub const BATCH_SOCKETS_MIN: usize = 4;
+/// Sockets of one batch, and polls of connections for which its first response may wait.
+pub const BATCH_SOCKETS_MAX: usize = 32;
+/// Bytes of one socket in a batch. Beyond this, the copy costs more than a system call.
+pub const BATCH_SOCKET_BYTES_MAX: usize = 8 * KIB as usize;
+/// Readable sockets that a core remembers for its next batches. Further ones take plain calls.
+pub const BATCH_READABLE_MAX: usize = 16_384;
 /// Read from one client before the others get their turn.
 pub const EDGE_TURN_READ_BYTES_MAX: usize = 256 * KIB as usize;
 /// Pause of a core between two such pieces, in which it looks at its sockets.

@@ -7,6 +7,7 @@
 
 pub mod backend;
 pub mod background;
+pub mod client_stream;
 pub mod core_clock;
 pub mod cpu_claims;
 pub mod cpu_idle;

@@ -263,10 +263,7 @@ impl Listener {
             match poll_fn(|cx| self.socket.poll(Direction::Read, cx, accept)).await {
                 Ok((socket, peer)) => {
                     let Some(peer) = peer.as_socket() else {
-                        on_connection(Accepted {
-                            socket,
-                            peer: THIS_MACHINE,
-                        });
+                        on_connection(Accepted::new(socket, THIS_MACHINE));
                         continue;
                     };
                     // A socket of both families reports IPv4 addresses in their IPv6 form.
@@ -274,7 +271,7 @@ impl Listener {
                     // The connection combines its writes itself, so the kernel must not delay them. A connection that
                     // refuses the option is broken.
                     if socket.set_tcp_nodelay(true).is_ok() {
-                        on_connection(Accepted { socket, peer });
+                        on_connection(Accepted::new(socket, peer));
                     }
                 }
                 Err(error) => match error.kind() {
@@ -316,6 +313,10 @@ pub struct Accepted {
 }
 
 impl Accepted {
+    pub(super) fn new(socket: Socket, peer: SocketAddr) -> Accepted {
+        Accepted { socket, peer }
+    }
+
     /// Returns the client's address.
     #[must_use]
     pub fn peer_addr(&self) -> SocketAddr {
@@ -388,6 +389,10 @@ impl TcpStream {
     /// Releases the connection from this core. Must be called before it is sent to another one.
     pub fn leave_core(&self) {
         self.socket.leave_core();
+    }
+
+    pub(super) fn watched(&self) -> &Watched<Socket> {
+        &self.socket
     }
 
     /// Returns the socket, for options and for calls that do not wait.

@@ -1,19 +1,23 @@
 //! Waiting of one core: readiness of sockets, timers, and the one system call that sleeps.
 //!
-//! Each executor thread has one reactor. It only reports readiness: reads and writes are plain system calls of the
-//! tasks, so no buffer is lent to the kernel and a dropped future loses nothing. Readiness is edge-triggered on both
-//! back ends. A socket is registered when it first has to wait.
+//! Each executor thread has one reactor. It reports readiness, which is edge-triggered on both back ends. A socket is
+//! registered when it first has to wait. Reads and writes are plain system calls of the tasks, or parts of a [`batch`].
+//! No buffer is lent to the kernel beyond one call, so a dropped future loses nothing.
 
+pub(super) mod batch;
 #[expect(unsafe_code, reason = "the call that waits")]
 mod epoll;
 #[expect(unsafe_code, reason = "entries for the submission queue")]
 mod ring;
+#[expect(unsafe_code, reason = "entries for the submission queue")]
+mod transfers;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
@@ -21,12 +25,14 @@ use std::time::Duration;
 use kontiki_engine::base::Instant;
 use slab::Slab;
 
+use self::batch::{Batches, Buffers};
 use self::epoll::Epoll;
 pub(super) use self::ring::Ring;
 use super::backend::Backend;
 use super::clock::Clock;
 use super::doorbell::store_waker;
 use super::fatal::fatal;
+use super::stats::CoreStats;
 
 thread_local! {
     static REACTOR: RefCell<Option<Reactor>> = const { RefCell::new(None) };
@@ -90,10 +96,20 @@ struct Source {
     /// Set once the end of the stream or an error waits behind the unread bytes. No further event tells of it.
     has_hung_up: bool,
     is_registered: bool,
+    buffers: Buffers,
+}
+
+impl Source {
+    /// Notes that a read of a stream did not fill its buffer. That saves the read that would find nothing.
+    fn note_short_read(&mut self) {
+        self.is_ready[Direction::Read as usize] = self.has_hung_up;
+    }
 }
 
 struct Reactor {
     poller: Poller,
+    /// `None` with epoll.
+    batches: Option<Box<Batches>>,
     /// Generation of this reactor's timers.
     generation: u32,
     sources: Slab<Source>,
@@ -124,13 +140,21 @@ pub(super) struct Installed {
 
 impl Installed {
     /// Makes the reactor of this thread. A write to the event descriptor `bell` ends a wait.
-    pub(super) fn new(backend: Backend, bell: BorrowedFd<'_>) -> io::Result<Installed> {
-        let poller = match backend {
-            Backend::IoUring => Poller::Ring(Box::new(Ring::new(bell)?)),
-            Backend::Epoll => Poller::Epoll(Epoll::new(bell)?),
+    pub(super) fn new(
+        backend: Backend,
+        bell: BorrowedFd<'_>,
+        stats: &Arc<CoreStats>,
+    ) -> io::Result<Installed> {
+        let (poller, batches) = match backend {
+            Backend::IoUring => (
+                Poller::Ring(Box::new(Ring::new(bell)?)),
+                Some(Box::new(Batches::new(Arc::clone(stats))?)),
+            ),
+            Backend::Epoll => (Poller::Epoll(Epoll::new(bell)?), None),
         };
         let before = REACTOR.replace(Some(Reactor {
             poller,
+            batches,
             generation: next_generation(),
             sources: Slab::new(),
             timers: Slab::new(),
@@ -189,9 +213,15 @@ impl Drop for Installed {
 impl Reactor {
     fn take_wakers(&mut self, now: Instant, woken: &mut Vec<Waker>) {
         for event in self.events.drain(..) {
-            let Some(source) = find(&mut self.sources, Token::from_bits(event.token)) else {
+            let token = Token::from_bits(event.token);
+            let Some(source) = find(&mut self.sources, token) else {
                 continue;
             };
+            if let Some(batches) = &mut self.batches
+                && event.flags & READABLE != 0
+            {
+                batches.note_readable(token, source);
+            }
             source.has_hung_up |= event.flags & HUNG_UP != 0;
             source.is_registered &= !event.is_last;
             for (direction, flag) in [READABLE, WRITABLE].into_iter().enumerate() {
@@ -254,9 +284,9 @@ impl<D: AsFd> Watched<D> {
         }
     }
 
-    /// Notes that a read of a stream did not fill its buffer. That saves the read that would find nothing.
+    /// See [`Source::note_short_read`].
     pub(super) fn note_short_read(&self) {
-        self.update(|source| source.is_ready[Direction::Read as usize] = source.has_hung_up);
+        self.update(Source::note_short_read);
     }
 
     /// Ends the waiting on this core, so that another thread may own the descriptor.
@@ -280,23 +310,30 @@ impl<D: AsFd> Watched<D> {
         });
     }
 
-    fn update(&self, change: impl FnOnce(&mut Source)) {
+    fn update<T>(&self, change: impl FnOnce(&mut Source) -> T) -> T {
         with(|Reactor { sources, .. }| {
-            let token = self.token.get().unwrap_or_else(|| {
-                let generation = next_generation();
-                let slot = sources.insert(Source {
-                    generation,
-                    descriptor: self.descriptor.as_fd().as_raw_fd(),
-                    is_ready: [true; 2],
-                    wakers: [None, None],
-                    has_hung_up: false,
-                    is_registered: false,
-                }) as u32;
-                Token { slot, generation }
-            });
-            self.token.set(Some(token));
-            change(find(sources, token).expect("the socket has left its last core"));
+            let token = self.enter_core(sources);
+            change(find(sources, token).expect("the socket has left its last core"))
+        })
+    }
+
+    /// Returns the socket's name on this core, and adds its source if it has none.
+    fn enter_core(&self, sources: &mut Slab<Source>) -> Token {
+        let token = self.token.get().unwrap_or_else(|| {
+            let generation = next_generation();
+            let slot = sources.insert(Source {
+                generation,
+                descriptor: self.descriptor.as_fd().as_raw_fd(),
+                is_ready: [true; 2],
+                wakers: [None, None],
+                has_hung_up: false,
+                is_registered: false,
+                buffers: Buffers::default(),
+            }) as u32;
+            Token { slot, generation }
         });
+        self.token.set(Some(token));
+        token
     }
 
     fn poll_ready(&self, direction: Direction, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -33,9 +33,10 @@ use super::backend::Backend;
 use super::clock::Clock;
 use super::executor::Queue;
 use super::pauses::{CoreThread, Pauses};
-use super::reactor;
+use super::reactor::{self, batch::Sending};
 use super::stalls;
 use super::stats::CoreStats;
+use crate::limits::BATCH_SOCKETS_MIN;
 
 /// Interval of glommio's preemption timer.
 const NEVER: Duration = Duration::from_secs(1 << 30);
@@ -145,8 +146,14 @@ impl Scheduler {
     /// Runs a queue until it is empty or the slice is over, and at least one task. Returns whether the loop is to go on.
     fn run_queue(&self, queue: Queue) -> bool {
         let next = || self.tasks[queue as usize].borrow_mut().pop_front();
+        let has_many = queue == Queue::Connections
+            && self.tasks[queue as usize].borrow().len() >= BATCH_SOCKETS_MIN;
+        let mut sending = has_many.then(Sending::begin).flatten();
         while let Some(task) = next() {
             task.run();
+            if let Some(sending) = &mut sending {
+                sending.count_poll();
+            }
             if self.is_idle() || self.is_slice_over() {
                 return true;
             }
@@ -259,7 +266,8 @@ impl Executor {
             is_asleep: AtomicBool::new(false),
             bell: eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?,
         });
-        let reactor = reactor::Installed::new(settings.backend, remote.bell.as_fd())?;
+        let reactor =
+            reactor::Installed::new(settings.backend, remote.bell.as_fd(), &settings.stats)?;
         let glommio = (settings.backend == Backend::IoUring).then(|| {
             // The thread is pinned already, if at all.
             LocalExecutorBuilder::new(Placement::Unbound)

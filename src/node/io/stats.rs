@@ -19,7 +19,7 @@ const IS_IDLE: u64 = 1 << 63;
 /// Counters of one core. Only the core itself may call `turn_begin` and `turn_end`.
 #[derive(Debug, Default)]
 pub struct CoreStats {
-    /// Counters that the core writes each turn. They share a cache line.
+    /// Counters that the core writes each turn. Other data is kept off their cache lines.
     own: CachePadded<OwnCounters>,
     /// Longest freeze that the watchdog has not taken yet, in nanoseconds.
     untaken_freeze: AtomicU64,
@@ -46,6 +46,8 @@ struct OwnCounters {
     turn_began: AtomicU64,
     turns: AtomicU64,
     mail: AtomicU64,
+    ring_calls: AtomicU64,
+    ring_operations: AtomicU64,
     stalls: AtomicU64,
     longest_turn_nanos: AtomicU64,
 }
@@ -57,6 +59,10 @@ pub struct Reading {
     pub turns: u64,
     /// Batches received from other cores.
     pub mail: u64,
+    /// Calls of io_uring that received from clients, or sent to them.
+    pub ring_calls: u64,
+    /// Receives and sends in those calls.
+    pub ring_operations: u64,
     /// Turns longer than [`TURN_MAX`].
     pub stalls: u64,
     /// The longest turn since the start.
@@ -92,6 +98,12 @@ impl CoreStats {
         bump(&self.own.mail);
     }
 
+    /// Counts a batch of receives or sends.
+    pub(super) fn count_ring_call(&self, operation_count: usize) {
+        bump(&self.own.ring_calls);
+        add(&self.own.ring_operations, operation_count as u64);
+    }
+
     /// Returns the current counters.
     #[must_use]
     pub fn read(&self) -> Reading {
@@ -99,6 +111,8 @@ impl CoreStats {
         Reading {
             turns: own.turns.load(Ordering::Relaxed),
             mail: own.mail.load(Ordering::Relaxed),
+            ring_calls: own.ring_calls.load(Ordering::Relaxed),
+            ring_operations: own.ring_operations.load(Ordering::Relaxed),
             stalls: own.stalls.load(Ordering::Relaxed),
             longest_turn: Duration::from_nanos(own.longest_turn_nanos.load(Ordering::Relaxed)),
             freezes: own.freezes.load(Ordering::Relaxed),
@@ -180,9 +194,13 @@ impl CoreStats {
     }
 }
 
-/// Adds one to a counter with a single writer, without a locked instruction.
 fn bump(counter: &AtomicU64) {
-    counter.store(counter.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
+    add(counter, 1);
+}
+
+/// Adds to a counter with a single writer, without a locked instruction.
+fn add(counter: &AtomicU64, count: u64) {
+    counter.store(counter.load(Ordering::Relaxed) + count, Ordering::Relaxed);
 }
 
 #[cfg(test)]
@@ -199,7 +217,10 @@ mod tests {
             now = now + Duration::from_micros(micros);
             assert_eq!(stats.turn_end(now), Duration::from_micros(micros));
         }
+        stats.count_ring_call(7);
         let expected = Reading {
+            ring_calls: 1,
+            ring_operations: 7,
             mail: 0,
             turns: 5,
             stalls: 2,

@@ -5,7 +5,6 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use futures_lite::{AsyncRead, AsyncWrite};
 use kontiki_http2::PREFACE;
 
 use super::http1;
@@ -13,6 +12,7 @@ use super::http2::{Http2, Moving};
 use crate::calls::connections::Admission;
 use crate::calls::connections::Client;
 use crate::calls::edge::Edge;
+use crate::io::client_stream::Duplex;
 use crate::io::net::Accepted;
 use crate::limits::EDGE_FIRST_BYTES_MS_MAX;
 use crate::observe::counters::count;
@@ -37,7 +37,7 @@ enum Protocol {
 /// another core instead.
 pub async fn serve_connection<IO>(io: IO, edge: Rc<Edge>, client: Client) -> Option<Moving<IO>>
 where
-    IO: AsyncRead + AsyncWrite + Unpin + 'static,
+    IO: Duplex + 'static,
 {
     let admission = edge.admit(&client)?;
     let mut wire = Wire::new(io, &edge.budget, client.has_tls);
@@ -85,7 +85,7 @@ async fn first_bytes<T>(
 /// Reads until the protocol is clear; none when the client has gone.
 fn poll_protocol<IO>(wire: &mut Wire<IO>, cx: &mut Context<'_>) -> Poll<Option<Protocol>>
 where
-    IO: AsyncRead + AsyncWrite + Unpin,
+    IO: Duplex,
 {
     loop {
         let unread = wire.unread();

@@ -1,18 +1,21 @@
 //! Client connections of a member: the first core accepts them, and any core may serve them.
 
+use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
-use futures_lite::{AsyncRead, AsyncWrite};
+use futures_lite::AsyncWrite as _;
 use futures_rustls::TlsStream;
 use kontiki_engine::base::CoreId;
 
 use super::ClientListener;
 use super::tls::Handshakes;
+use crate::io::client_stream::{ClientStream, Duplex};
 use crate::io::executor::{Queue, spawn_for_clients, spawn_local};
 use crate::io::mailbox::{Receiver, Sender};
-use crate::io::net::{Accepted, TcpStream};
+use crate::io::net::Accepted;
 use crate::rpc::{self, Client, Edge, Moving};
 use crate::tls::{Tls, common_name};
 
@@ -30,21 +33,23 @@ pub(super) struct Clients {
     pub(super) handshakes: Handshakes,
 }
 
-/// Stream of a client, with or without TLS.
-trait Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static {
-    fn tcp(&self) -> &TcpStream;
-}
-
-impl Stream for TcpStream {
-    fn tcp(&self) -> &TcpStream {
-        self
-    }
-}
-
+/// The library keeps the records that its socket has no room for, and sends them only in a write or a flush.
+///
 /// Boxed, because the task of a connection has room for several copies of its stream.
-impl Stream for Box<TlsStream<TcpStream>> {
-    fn tcp(&self) -> &TcpStream {
-        self.get_ref().0
+impl Duplex for Box<TlsStream<ClientStream>> {
+    fn poll_pass_on(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            (_, session) if session.wants_write() => Pin::new(self).poll_flush(cx),
+            (stream, _) => stream.poll_pass_on(cx),
+        }
+    }
+
+    fn leftover_bytes(&self) -> usize {
+        self.get_ref().0.leftover_bytes()
+    }
+
+    fn leave_core(&mut self) {
+        self.get_mut().0.leave_core();
     }
 }
 
@@ -110,7 +115,7 @@ impl Clients {
     ) {
         let edge = Rc::clone(&self.edge);
         let Some(tls) = tls else {
-            let stream = accepted.into_stream();
+            let stream = ClientStream::from(accepted);
             return self.pass_on(rpc::serve_connection(stream, edge, client).await);
         };
         // Boxed, so that its memory is freed when the handshake ends.
@@ -122,9 +127,8 @@ impl Clients {
         }
     }
 
-    fn pass_on<S: Stream>(self: &Rc<Self>, moving: Option<Moving<S>>) {
+    fn pass_on<S: Duplex + Send + 'static>(self: &Rc<Self>, moving: Option<Moving<S>>) {
         let Some(moving) = moving else { return };
-        moving.stream().tcp().leave_core();
         let to = moving.destination();
         let resume = async move |own: Rc<Clients>| {
             let moving = moving.resume(Rc::clone(&own.edge)).await;

@@ -8,8 +8,9 @@ use std::net::IpAddr;
 use futures_lite::future::{or, yield_now};
 use futures_rustls::TlsStream;
 
+use crate::io::client_stream::ClientStream;
 use crate::io::executor::{note_heavy_work, sleep, timeout};
-use crate::io::net::{Accepted, TcpStream};
+use crate::io::net::Accepted;
 use crate::limits::{
     HANDSHAKE_CHECK_PAUSE, HANDSHAKE_CROWDED_TIME_MAX, HANDSHAKE_SOURCES_MIN, HANDSHAKE_TIME_MAX,
     HANDSHAKES_MAX,
@@ -40,7 +41,7 @@ impl Handshakes {
         tls: &Tls,
         accepted: Accepted,
         edge: &Edge,
-    ) -> Option<Box<TlsStream<TcpStream>>> {
+    ) -> Option<Box<TlsStream<ClientStream>>> {
         let peer = accepted.peer_addr();
         if !self.begin(peer.ip(), self.places(edge)) {
             edge.notes
@@ -49,7 +50,10 @@ impl Handshakes {
         }
         note_heavy_work();
         yield_now().await;
-        let handshake = or(tls.accept(accepted.into_stream()), self.crowded_out(edge));
+        let handshake = or(
+            tls.accept(ClientStream::from(accepted)),
+            self.crowded_out(edge),
+        );
         let outcome = timeout(HANDSHAKE_TIME_MAX, handshake).await;
         self.end(peer.ip());
         match outcome {

@@ -63,5 +63,6 @@ async fn send<Side>(
     while connection.wants_write() {
         connection.write_tls(&mut records)?;
     }
-    stream.write_all(&records).await
+    stream.write_all(&records).await?;
+    stream.flush().await
 }

@@ -12,11 +12,11 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use futures_lite::{AsyncRead, AsyncWrite};
 use kontiki_engine::base::Instant;
 use kontiki_http2::FRAME_BYTES_MAX;
 
 use crate::budget::{Budget, Held, Share, Urgency};
+use crate::io::client_stream::Duplex;
 use crate::io::executor::note_heavy_work;
 use crate::limits::{
     EDGE_HEAVY_TURN_BYTES, EDGE_OUTPUT_BYTES_MAX, EDGE_READ_BUFFER_BYTES, EDGE_TLS_UNSENT_BYTES,
@@ -52,7 +52,7 @@ pub(crate) struct Wire<IO> {
     held: Held,
 }
 
-impl<IO: AsyncRead + AsyncWrite + Unpin> Wire<IO> {
+impl<IO: Duplex> Wire<IO> {
     pub(crate) fn new(io: IO, budget: &Rc<Budget>, has_tls: bool) -> Wire<IO> {
         Wire {
             has_tls,
@@ -74,7 +74,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Wire<IO> {
     }
 
     /// Returns the socket and the unread bytes, for [`Wire::resume`] on another core. Nothing must wait to be sent.
-    pub(crate) fn into_parts(self) -> (IO, Vec<u8>) {
+    pub(crate) fn into_parts(mut self) -> (IO, Vec<u8>) {
+        self.io.leave_core();
         let unread = self.unread().to_vec();
         (self.io, unread)
     }
@@ -106,8 +107,9 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Wire<IO> {
         }
         let in_tls = usize::from(self.has_tls && self.is_blocked) * EDGE_TLS_UNSENT_BYTES;
         let before = self.held.bytes();
+        let below = in_tls + self.io.leftover_bytes();
         self.held
-            .set(self.input.len() + self.output.capacity() + in_tls);
+            .set(self.input.len() + self.output.capacity() + below);
         // A connection whose socket takes bytes holds one incomplete frame, and is not the cause of the shortage.
         let urgency = match self.is_blocked {
             true => Urgency::Normal,
@@ -247,7 +249,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Wire<IO> {
         Poll::Ready(Ok(slices.iter().map(|slice| slice.len()).sum()))
     }
 
-    /// Sends what was written: one system call if the socket takes it all.
+    /// Sends what was written, or queues it for the core's batch. Pending only if the socket is full. If the batch finds
+    /// it full, the task is woken, and must call this again.
     pub(crate) fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.is_blocked = true;
         while self.sent < self.output.len() {
@@ -272,6 +275,14 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Wire<IO> {
                 .give_output(std::mem::take(&mut self.output));
         }
         // TLS takes bytes that its socket has no room for, and sends them only when it is asked again.
+        let passed = self.io.poll_pass_on(cx);
+        self.is_blocked = passed.is_pending();
+        passed
+    }
+
+    /// Sends what was written. Ready when the kernel has all bytes.
+    pub(crate) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_send(cx))?;
         let flushed = Pin::new(&mut self.io).poll_flush(cx);
         self.is_blocked = flushed.is_pending();
         flushed

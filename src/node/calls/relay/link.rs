@@ -19,6 +19,7 @@ use super::{MigrationSource, probe};
 use crate::calls::connections::Admission;
 use crate::calls::edge::Edge;
 use crate::io::background::run_background;
+use crate::io::client_stream::Duplex;
 use crate::io::executor::timeout;
 use crate::io::net::TcpStream;
 use crate::limits::{EDGE_OUTPUT_BYTES_MAX, EDGE_STREAM_TURN_BYTES};
@@ -52,6 +53,8 @@ pub(super) struct Link {
 trait Socket: AsyncRead + AsyncWrite + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Socket for S {}
+
+impl Duplex for Box<dyn Socket> {}
 
 impl Link {
     /// Connects to a URL of the source, for a client with this verified name. Fails unless it reaches `cluster`.

@@ -165,7 +165,7 @@ impl Ring {
 }
 
 /// Drops the errors after which the next call goes on: a timeout, a signal, and a lack of memory or of room for completions.
-fn retried_later(entered: io::Result<usize>) -> io::Result<()> {
+pub(super) fn retried_later(entered: io::Result<usize>) -> io::Result<()> {
     match entered.as_ref().map_err(io::Error::raw_os_error) {
         Err(Some(libc::ETIME | libc::EINTR | libc::EAGAIN | libc::EBUSY)) => Ok(()),
         _ => entered.map(drop),

@@ -292,6 +292,8 @@ fn core_rows(clients: &EdgeCounters, turns: &CoreStats) -> Vec<Row> {
         (COUNTER, "kontiki_core_long_turns_total", "Turns that took longer than they should.", turns.stalls),
         (COUNTER, "kontiki_core_freezes_total", "Times that the core made no progress for 330 ms.", turns.freezes),
         (COUNTER, "kontiki_core_mail_total", "Batches received from other cores.", turns.mail),
+        (COUNTER, "kontiki_core_ring_calls_total", "Calls of io_uring that received from clients or sent to them.", turns.ring_calls),
+        (COUNTER, "kontiki_core_ring_operations_total", "Receives and sends in those calls.", turns.ring_operations),
         (GAUGE, "kontiki_connections", "Open client connections.", clients.connections.get()),
         (COUNTER, "kontiki_connections_refused_total", "Connections refused, failed handshakes included.", clients.refused.get()),
         (COUNTER, "kontiki_connections_expelled_total", "Connections closed for breaking a rule.", clients.expelled.get()),

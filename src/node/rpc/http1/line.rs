@@ -5,9 +5,8 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
-use futures_lite::{AsyncRead, AsyncWrite};
-
 use super::progress::{Phase, Progress};
+use crate::io::client_stream::Duplex;
 use crate::wire::Wire;
 
 /// The wire of one HTTP/1.1 connection: a flush is a flush.
@@ -39,7 +38,7 @@ impl<IO> Line<IO> {
     }
 }
 
-impl<IO: AsyncRead + AsyncWrite + Unpin> hyper::rt::Read for Line<IO> {
+impl<IO: Duplex> hyper::rt::Read for Line<IO> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -64,7 +63,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> hyper::rt::Read for Line<IO> {
     }
 }
 
-impl<IO: AsyncRead + AsyncWrite + Unpin> hyper::rt::Write for Line<IO> {
+impl<IO: Duplex> hyper::rt::Write for Line<IO> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -108,8 +107,10 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> hyper::rt::Write for Line<IO> {
         sent
     }
 
-    /// Only flushes: `http1` closes the connection.
-    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    /// Only flushes: `http1` closes the connection, and does not wait long for a slow client then.
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // No byte is queued after this, so the flush below tells whether the kernel has all.
+        let _is_blocked = self.wire.poll_flush(cx)?.is_pending();
         self.poll_flush(cx)
     }
 }

@@ -20,7 +20,6 @@ use std::rc::Rc;
 use std::task::{Poll, ready};
 use std::time::Duration;
 
-use futures_lite::{AsyncRead, AsyncWrite};
 use http::{HeaderName, HeaderValue, Method, StatusCode, Version, header};
 use hyper::body::{Body, Incoming};
 use hyper::server::conn::http1::Builder;
@@ -34,6 +33,7 @@ use crate::budget::stall::StallClock;
 use crate::calls::connections::Admission;
 use crate::calls::connections::Client;
 use crate::calls::edge::Edge;
+use crate::io::client_stream::Duplex;
 use crate::limits::{
     EDGE_HTTP1_HEAD_BYTES_MAX, EDGE_HTTP1_HEADERS_MAX, EDGE_HTTP1_IDLE_MS_MAX,
     EDGE_HTTP1_LINGER_BYTES_MAX, EDGE_HTTP1_LINGER_MS_MAX, EDGE_STALL_MS_SHORT, EDGE_TICK_MS,
@@ -59,7 +59,7 @@ struct Service {
 /// Serves a connection that does not speak HTTP/2.
 pub(super) async fn serve<IO>(wire: Wire<IO>, edge: Rc<Edge>, admission: Admission, client: Client)
 where
-    IO: AsyncRead + AsyncWrite + Unpin + 'static,
+    IO: Duplex + 'static,
 {
     admission.count_http1();
     let requests = Rc::new(Service {
@@ -193,7 +193,7 @@ async fn close<IO>(
     is_client_sending: bool,
 ) -> io::Result<()>
 where
-    IO: AsyncRead + AsyncWrite + Unpin,
+    IO: Duplex,
 {
     if let Some(refusal) = refusal {
         let response = refusal.response();

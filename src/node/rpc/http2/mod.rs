@@ -15,7 +15,6 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use futures_lite::{AsyncRead, AsyncWrite};
 use kontiki_engine::base::Instant;
 use kontiki_http2::FRAME_BYTES_MAX;
 
@@ -30,6 +29,7 @@ use crate::calls::connections::Admission;
 use crate::calls::connections::Client;
 use crate::calls::edge::Edge;
 use crate::calls::table::Calls;
+use crate::io::client_stream::Duplex;
 use crate::io::core_clock::Sleep;
 use crate::io::executor::note_heavy_work;
 use crate::limits::{
@@ -84,7 +84,7 @@ struct HeldPong {
 /// Reason why the server closes a connection: the client has violated the protocol, a limit or a timeout.
 struct Violation(&'static str);
 
-impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
+impl<IO: Duplex> Http2<IO> {
     /// Takes over a wire on which the preface lies unread.
     pub(super) fn new(
         wire: Wire<IO>,
@@ -348,7 +348,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
     }
 }
 
-impl<IO: AsyncRead + AsyncWrite + Unpin> Future for Http2<IO> {
+impl<IO: Duplex> Future for Http2<IO> {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {

@@ -3,7 +3,6 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_lite::{AsyncRead, AsyncWrite};
 use kontiki_engine::base::{CoreId, Instant};
 
 use super::Http2;
@@ -11,6 +10,7 @@ use super::streams::Connection;
 use crate::calls::edge::Edge;
 use crate::calls::table::{Calls, Movable, MovingCalls};
 use crate::driver::demand::Arrival;
+use crate::io::client_stream::Duplex;
 use crate::limits::WATCH_ROUND_PAUSE;
 use crate::wire::Wire;
 
@@ -37,15 +37,10 @@ pub struct Moving<IO> {
     calls: MovingCalls<Connection>,
 }
 
-impl<IO: AsyncRead + AsyncWrite + Unpin> Moving<IO> {
+impl<IO: Duplex> Moving<IO> {
     /// Returns the core that is to serve it.
     pub fn destination(&self) -> CoreId {
         self.to
-    }
-
-    /// Returns its socket.
-    pub fn stream(&self) -> &IO {
-        &self.wire.0
     }
 
     /// Serves the connection on this core, as [`crate::rpc::serve_connection`] does.
@@ -59,7 +54,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Moving<IO> {
     }
 }
 
-impl<IO: AsyncRead + AsyncWrite + Unpin> Http2<IO> {
+impl<IO: Duplex> Http2<IO> {
     /// Serves the connection until it is over, or is to move.
     pub(in crate::rpc) async fn serve(mut self: Box<Self>) -> Option<Moving<IO>> {
         (&mut *self).await;

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use futures_lite::future::yield_now;
-use futures_lite::{AsyncRead, AsyncWrite};
 use kontiki_engine::base::Instant;
 use kontiki_etcd::api::status::{self, Code, Status};
 use tungstenite::protocol::frame::FrameHeader;
@@ -20,6 +19,7 @@ use super::body_size_bytes_max;
 use crate::budget::stall::StallClock;
 use crate::budget::{Held, Share};
 use crate::calls::edge::Edge;
+use crate::io::client_stream::Duplex;
 use crate::io::core_clock::Sleep;
 use crate::limits::{EDGE_OUTPUT_BYTES_MAX, EDGE_TICK_MS};
 use crate::wire::Wire;
@@ -97,7 +97,7 @@ impl Input {
     }
 }
 
-impl<'a, IO: AsyncRead + AsyncWrite + Unpin> Socket<'a, IO> {
+impl<'a, IO: Duplex> Socket<'a, IO> {
     /// Takes over a wire after the upgrade. `unread` has followed the request. `held` is an empty booking for requests.
     pub(super) fn new(
         edge: &Rc<Edge>,
@@ -174,7 +174,7 @@ impl<'a, IO: AsyncRead + AsyncWrite + Unpin> Socket<'a, IO> {
 
     fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, End>> {
         // A client that does not read its pongs is not read either.
-        match self.wire.poll_send(cx) {
+        match self.wire.poll_flush(cx) {
             Poll::Ready(Err(_)) => return Poll::Ready(Err(End::Closed)),
             Poll::Pending if self.wire.unsent_bytes() >= EDGE_OUTPUT_BYTES_MAX => {
                 return Poll::Pending;
@@ -239,7 +239,7 @@ impl<'a, IO: AsyncRead + AsyncWrite + Unpin> Socket<'a, IO> {
             let mut clock = StallClock::default();
             let sent = poll_fn(|cx| {
                 let before = self.wire.unsent_bytes();
-                let sent = self.wire.poll_send(cx);
+                let sent = self.wire.poll_flush(cx);
                 clock.note(before - self.wire.unsent_bytes(), self.edge.clock.now());
                 match sent {
                     Poll::Pending => self.poll_stall(clock, cx).map(Err),
@@ -281,7 +281,7 @@ struct Stream<'a, 'b, IO> {
     held: &'a Held,
 }
 
-impl<IO: AsyncRead + AsyncWrite + Unpin> Read for Stream<'_, '_, IO> {
+impl<IO: Duplex> Read for Stream<'_, '_, IO> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let size = into.len().min(self.input.payload_bytes.max(1) as usize);
         let (into, is_early) = (&mut into[..size], self.input.early.has_remaining());
@@ -299,7 +299,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Read for Stream<'_, '_, IO> {
     }
 }
 
-impl<IO: AsyncRead + AsyncWrite + Unpin> Write for Stream<'_, '_, IO> {
+impl<IO: Duplex> Write for Stream<'_, '_, IO> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.wire.append(&mut bytes.to_vec());
         Ok(bytes.len())

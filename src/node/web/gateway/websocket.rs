@@ -7,7 +7,6 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures_lite::future::{or, yield_now};
-use futures_lite::{AsyncRead, AsyncWrite};
 use kontiki_etcd::api::json;
 use kontiki_etcd::api::method::{Method, Shape};
 use kontiki_etcd::api::status;
@@ -19,6 +18,7 @@ use crate::budget::Share;
 use crate::budget::fairness::Groups;
 use crate::calls::connections::Admission;
 use crate::calls::edge::Edge;
+use crate::io::client_stream::Duplex;
 use crate::limits::EDGE_HTTP1_IDLE_MS_MAX;
 use crate::wire::Wire;
 
@@ -35,7 +35,7 @@ pub(crate) struct WebSocketCall {
 
 impl WebSocketCall {
     /// Serves the call until one side ends it. `unread` has followed the request. The caller closes the wire.
-    pub(crate) async fn serve<IO: AsyncRead + AsyncWrite + Unpin>(
+    pub(crate) async fn serve<IO: Duplex>(
         self,
         edge: &Rc<Edge>,
         admission: &Admission,
@@ -65,7 +65,7 @@ impl WebSocketCall {
         or(served, stopped).await;
     }
 
-    async fn relay<IO: AsyncRead + AsyncWrite + Unpin>(
+    async fn relay<IO: Duplex>(
         &self,
         edge: &Rc<Edge>,
         socket: &mut Socket<'_, IO>,

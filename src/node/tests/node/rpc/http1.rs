@@ -9,6 +9,7 @@ use kontiki_engine::base::CoreId;
 use kontiki_engine::keyspace::request::RangeResponse;
 use kontiki_engine::shard::event::{LocalRequest, ReadRequest, Refusal, Request, Response, Status};
 use kontiki_node::driver::router::{Doorbell, Outbound, Router};
+use kontiki_node::io::client_stream::ClientStream;
 use kontiki_node::io::clock::Clock;
 use kontiki_node::io::executor::{self, Queue};
 use kontiki_node::io::net::{self, Sharing};
@@ -637,8 +638,11 @@ fn no_reset() {
             let (ended, one_ended) = tokio::sync::oneshot::channel::<()>();
             let mut ended = Some(ended);
             let accept = listener.serve(move |accepted| {
-                let connection =
-                    serve_connection(accepted.into_stream(), Rc::clone(&edge), Default::default());
+                let connection = serve_connection(
+                    ClientStream::from(accepted),
+                    Rc::clone(&edge),
+                    Default::default(),
+                );
                 let ended = ended.take();
                 let connection = async move {
                     connection.await;

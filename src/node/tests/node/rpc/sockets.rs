@@ -10,6 +10,7 @@ use kontiki_engine::keyspace::request::{KeyValue, PutResponse, RangeResponse};
 use kontiki_engine::shard::event::{Answer, Header, ReadRequest, Request, Response};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_node::driver::router::{Doorbell, Outbound, Router};
+use kontiki_node::io::client_stream::ClientStream;
 use kontiki_node::io::clock::Clock;
 use kontiki_node::io::executor::{self, Queue};
 use kontiki_node::io::net::{self, Sharing};
@@ -83,7 +84,7 @@ fn calls_over_tcp() {
                 Queue::Connections,
                 listener.serve(move |accepted| {
                     let serving = serve_connection(
-                        accepted.into_stream(),
+                        ClientStream::from(accepted),
                         Rc::clone(&accepting),
                         Default::default(),
                     );

@@ -86,6 +86,8 @@ impl Clock for SharedClock {
 /// tokio's in-memory stream with the traits of the server's streams.
 pub(crate) struct Socket(pub DuplexStream);
 
+impl kontiki_node::io::client_stream::Duplex for Socket {}
+
 impl futures_lite::AsyncRead for Socket {
     fn poll_read(
         mut self: Pin<&mut Self>,

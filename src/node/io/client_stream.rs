@@ -1,0 +1,178 @@
+//! Connection of a client, whose reads and writes share system calls with those of the core's other clients.
+//!
+//! It is an ordinary stream on both back ends: a write may be buffered, and a flush completes when the kernel has the
+//! bytes. The core sends buffered bytes by itself, so a caller that need not know when uses [`Duplex::poll_pass_on`].
+
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use futures_lite::io::{AsyncRead, AsyncWrite};
+use rustix::net::SendFlags;
+
+use super::net::{Accepted, TcpStream};
+use super::reactor::batch::Buffers;
+
+/// Stream of one connection, with or without TLS. The defaults are those of a stream without batches.
+pub trait Duplex: AsyncRead + AsyncWrite + Unpin {
+    /// Flushes, except for bytes that the core is about to send. Pending only if the socket is full. If the core then
+    /// finds it full or broken, it wakes the task, which must call this again.
+    fn poll_pass_on(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(self).poll_flush(cx)
+    }
+
+    /// Returns the memory of bytes that wait for the task to read them, or for room in the socket.
+    fn leftover_bytes(&self) -> usize {
+        0
+    }
+
+    /// Releases the stream from this core. Must be called before it is sent to another one.
+    fn leave_core(&mut self) {}
+}
+
+/// Connection of a client.
+#[derive(Debug)]
+pub struct ClientStream {
+    tcp: TcpStream,
+    /// Leftover bytes, while the stream is between two cores.
+    moving: Option<Box<Buffers>>,
+}
+
+impl From<Accepted> for ClientStream {
+    fn from(accepted: Accepted) -> ClientStream {
+        ClientStream {
+            tcp: accepted.into_stream(),
+            moving: None,
+        }
+    }
+}
+
+impl ClientStream {
+    /// Gives this core the bytes that the stream has brought from another one.
+    fn arrive(&mut self) {
+        if let Some(brought) = self.moving.take() {
+            self.tcp.watched().with_buffers(|own| *own = *brought);
+        }
+    }
+
+    /// Sends the buffered bytes with plain calls: all of them, or only those that no batch will send.
+    fn poll_unsent(&mut self, cx: &mut Context<'_>, with_queued: bool) -> Poll<io::Result<()>> {
+        self.arrive();
+        let mut unsent = self.tcp.watched().with_buffers(|own| {
+            own.is_queued &= !with_queued;
+            match own.is_queued {
+                true => Vec::new(),
+                false => std::mem::take(&mut own.unsent),
+            }
+        });
+        while !unsent.is_empty() {
+            match Pin::new(&mut self.tcp).poll_write(cx, &unsent) {
+                Poll::Ready(Ok(count)) => drop(unsent.drain(..count)),
+                stopped => {
+                    self.tcp.watched().with_buffers(|own| own.unsent = unsent);
+                    return stopped.map_ok(drop);
+                }
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Takes the stream's bytes from this core, and sends those that the socket has room for.
+    fn take_buffers(&mut self) -> Buffers {
+        let mut buffers = match self.moving.take() {
+            Some(brought) => *brought,
+            None => self.tcp.watched().take_buffers(),
+        };
+        if !buffers.unsent.is_empty() {
+            let sent = rustix::net::send(self.tcp.socket(), &buffers.unsent, SendFlags::NOSIGNAL);
+            // The next write reports an error again.
+            buffers.unsent.drain(..sent.unwrap_or(0));
+        }
+        buffers
+    }
+}
+
+impl Drop for ClientStream {
+    fn drop(&mut self) {
+        self.take_buffers();
+    }
+}
+
+impl Duplex for ClientStream {
+    fn poll_pass_on(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll_unsent(cx, false)
+    }
+
+    fn leftover_bytes(&self) -> usize {
+        let size = |own: &Buffers| {
+            own.received.capacity() + usize::from(!own.is_queued) * own.unsent.capacity()
+        };
+        match &self.moving {
+            Some(brought) => size(brought),
+            None => self.tcp.watched().with_buffers(|own| size(own)),
+        }
+    }
+
+    fn leave_core(&mut self) {
+        self.moving = Some(Box::new(self.take_buffers()));
+        self.tcp.leave_core();
+    }
+}
+
+impl AsyncRead for ClientStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut [u8],
+    ) -> Poll<io::Result<usize>> {
+        self.arrive();
+        let received = self.tcp.watched().with_received(|own| {
+            if own.received.is_empty() {
+                return own.error.take().map(|error| Err(error.into()));
+            }
+            let count = own.received.len().min(buffer.len());
+            buffer[..count].copy_from_slice(&own.received[..count]);
+            own.received = own.received[count..].to_vec();
+            Some(Ok(count))
+        });
+        match received {
+            Some(received) => Poll::Ready(received),
+            None => Pin::new(&mut self.tcp).poll_read(cx, buffer),
+        }
+    }
+}
+
+impl AsyncWrite for ClientStream {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        pieces: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.arrive();
+        if let Some(size) = self.tcp.watched().queue(pieces, cx.waker()) {
+            return Poll::Ready(Ok(size));
+        }
+        ready!(self.poll_unsent(cx, true))?;
+        Pin::new(&mut self.tcp).poll_write_vectored(cx, pieces)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll_unsent(cx, true)
+    }
+
+    fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_unsent(cx, true))?;
+        Pin::new(&mut self.tcp).poll_close(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests;
