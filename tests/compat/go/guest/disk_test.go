@@ -13,6 +13,8 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
+	"syscall"
 	"testing"
 
 	"kontiki/tests/member"
@@ -122,6 +124,8 @@ type rack struct {
 	drives []string
 	// beforeFlush is called with the lock held.
 	beforeFlush func(*disk)
+	// While failsFlushes is set, each flush returns EIO.
+	failsFlushes atomic.Bool
 }
 
 func newRack(t *testing.T) *rack {
@@ -191,7 +195,11 @@ func (r *rack) serve(d *disk, connection net.Conn) {
 			d.unflushed = append(d.unflushed, w)
 			r.Unlock()
 		case commandFlush:
-			r.flush(d)
+			if r.failsFlushes.Load() {
+				order.PutUint32(reply[0][4:], uint32(syscall.EIO))
+			} else {
+				r.flush(d)
+			}
 		default:
 			return
 		}

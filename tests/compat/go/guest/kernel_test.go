@@ -4,12 +4,17 @@ package guest
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+
+	"kontiki/tests/member"
 )
 
 // TestKernels is the short form: one boot of each kernel, with one of the file systems and one version of IP.
@@ -41,12 +46,21 @@ func TestKernels(t *testing.T) {
 				t.Run("route", func(t *testing.T) { c.retransmitsAfter(t, 300) })
 			})
 			t.Run("alone", func(t *testing.T) {
-				b := newBench(t, g, r, fileSystem, 1)
+				b := newBench(t, g, r, fileSystem, "auto", 1)
 				t.Run("iowait", b.idlesWithoutIowait)
 				t.Run("sysctl", func(t *testing.T) { b.retransmitsAfter(t, map[bool]int{false: 200, true: 20}[hasSysctl]) })
 				b.survives(t, atCommit, 2)
 				b.survives(t, atResponse, 1)
+				t.Run("batches", b.servesInBatches)
+				b.livesBesideFrozenDisk(t)
+				b.exitsAfterFailedSync(t)
 				b.losesWithoutSync(t)
+			})
+			t.Run("direct", func(t *testing.T) {
+				b := newBench(t, g, r, fileSystem, "direct", 1)
+				b.survives(t, atCommit, 2)
+				b.livesBesideFrozenDisk(t)
+				b.exitsAfterFailedSync(t)
 			})
 		})
 	}
@@ -78,6 +92,65 @@ func (c *cluster) serves(t *testing.T, backend string, written *ledger) {
 	if response := <-events; len(response.Events) == 0 {
 		t.Fatal("the watch has ended without an event: ", response.Err())
 	}
+}
+
+// servesInBatches: many clients get their own responses, until the ring has carried some.
+func (c *cluster) servesInBatches(t *testing.T) {
+	const clientCount, callCount = 40, 5
+	var clients []*clientv3.Client
+	for range clientCount {
+		clients = append(clients, member.Must(clientv3.New(clientv3.Config{Endpoints: c.endpoints[:1], Logger: zap.NewNop()})))
+		defer clients[len(clients)-1].Close()
+	}
+	await(t, func(ctx context.Context) error {
+		var callers sync.WaitGroup
+		for number, client := range clients {
+			callers.Go(func() {
+				for range callCount {
+					// The response names the lease that it does not know.
+					id := clientv3.LeaseID(number + 1)
+					if response, err := client.TimeToLive(t.Context(), id); err != nil || response.ID != id {
+						t.Error(id, response, err)
+					}
+				}
+			})
+		}
+		callers.Wait()
+		_, err := c.try(t, fmt.Sprintf(`wget -qO- http://127.0.0.1:%d/metrics | grep '^kontiki_core_ring_calls_total.* [1-9]'`, clientPort))
+		return err
+	})
+}
+
+// livesBesideFrozenDisk: /livez responds while a commit waits for the thaw of its file system.
+func (b *bench) livesBesideFrozenDisk(t *testing.T) {
+	b.run(t, "fsfreeze --freeze /data/0")
+	written := make(chan error, 1)
+	go func() { written <- b.ledger.put(t.Context(), b.clients[0], 0, 100) }()
+	b.await(t, `grep -q ' (log) D ' /proc/$(cat /tmp/0.pid)/task/*/stat`)
+	b.run(t, fmt.Sprintf("wget -qO- http://127.0.0.1:%d/livez; fsfreeze --unfreeze /data/0", clientPort))
+	// The put may have timed out.
+	if err := <-written; errors.Is(err, errLost) {
+		t.Fatal(err)
+	}
+	await(t, func(ctx context.Context) error { return b.ledger.put(ctx, b.clients[0], 0, 100) })
+}
+
+// exitsAfterFailedSync: the member does not acknowledge the write, and exits. It has all earlier writes after a restart.
+func (b *bench) exitsAfterFailedSync(t *testing.T) {
+	b.rack.failsFlushes.Store(true)
+	ctx, cancel := context.WithCancel(t.Context())
+	written := make(chan error, 1)
+	go func() { written <- b.ledger.put(ctx, b.clients[0], 0, 100) }()
+	b.await(t, `grep -q 'fatal: .*cannot sync the log' /tmp/0.log && ! [ -e /proc/$(cat /tmp/0.pid) ]`)
+	cancel()
+	if <-written == nil {
+		t.Fatal("a write was acknowledged although its sync has failed")
+	}
+	b.rack.failsFlushes.Store(false)
+	b.run(t, "rm /tmp/0.pid")
+	b.powerOff(t)
+	b.powerOn(t)
+	member.Must(0, b.ledger.check(t, b.clients))
 }
 
 // idlesWithoutIowait: once nothing is written, the kernel counts idle time as such.

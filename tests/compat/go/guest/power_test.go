@@ -58,8 +58,8 @@ type bench struct {
 	counts map[string]int
 }
 
-// newBench starts members on new file systems.
-func newBench(t *testing.T, g *guest, r *rack, fileSystem string, size int) *bench {
+// newBench starts members on new file systems, with a mode of --wal-write.
+func newBench(t *testing.T, g *guest, r *rack, fileSystem, mode string, size int) *bench {
 	seed, err := strconv.ParseUint(cmp.Or(os.Getenv("KONTIKI_CRASH_SEED"), fmt.Sprint(rand.Uint32())), 10, 64)
 	if err != nil {
 		t.Fatal("KONTIKI_CRASH_SEED must be a number: ", err)
@@ -69,13 +69,13 @@ func newBench(t *testing.T, g *guest, r *rack, fileSystem string, size int) *ben
 		t.Logf("seed %d, cuts: %v", seed, b.counts)
 		b.powerOff(t)
 	})
-	b.cluster = g.newCluster(t, size, "--checkpoint-payload-bytes 4000000")
+	b.cluster = g.newCluster(t, size, "--checkpoint-payload-bytes 4000000 --wal-write "+mode)
 	r.wipe()
 	for number := range size {
 		g.run(t, mkfs[fileSystem]+" "+device(number))
 	}
 	b.powerOn(t)
-	g.run(t, `grep -q '"wal_write":"mapped"' /tmp/0.log`)
+	g.run(t, fmt.Sprintf(`grep -q '"wal_write":%q' /tmp/0.log; ! grep 'refuses direct' /tmp/0.log`, strings.Replace(mode, "auto", "mapped", 1)))
 	return b
 }
 
@@ -188,39 +188,45 @@ func (b *bench) survives(t *testing.T, at aim, count int) {
 	}
 }
 
-// TestPowerCuts: after each of 500 cuts, every member starts and has every acknowledged write. Most cuts hit a lone member,
+// TestPowerCuts: after each of 1,000 cuts, every member starts and has every acknowledged write. Most cuts hit a lone member,
 // because peers could hide a loss.
 func TestPowerCuts(t *testing.T) {
 	for _, kernel := range kernels {
 		for _, fileSystem := range fileSystems {
-			t.Run(kernel+"-"+fileSystem, func(t *testing.T) {
-				t.Parallel()
-				r := newRack(t)
-				g := machine{kernel: kernel, drives: r.drives}.boot(t)
-				t.Run("alone", func(t *testing.T) {
-					b := newBench(t, g, r, fileSystem, 1)
-					// The second pass writes into a recycled segment.
-					for pass := range 2 {
-						for range 8 {
-							b.survives(t, atCommit, 3)
-						}
-						b.survives(t, atResponse, 4)
-						b.survives(t, atCheckpoint, 12)
-						if pass == 0 {
-							b.survives(t, atRecycling, 25)
-						}
-					}
+			for _, mode := range []string{"auto", "direct"} {
+				t.Run(kernel+"-"+fileSystem+"-"+mode, func(t *testing.T) {
+					t.Parallel()
+					cutPower(t, kernel, fileSystem, mode)
 				})
-				t.Run("three", func(t *testing.T) {
-					b := newBench(t, g, r, fileSystem, 3)
-					b.survives(t, atCommit, 8)
-					b.survives(t, atResponse, 3)
-					b.survives(t, atCheckpoint, 4)
-					b.survives(t, atRecycling, 5)
-				})
-			})
+			}
 		}
 	}
+}
+
+func cutPower(t *testing.T, kernel, fileSystem, mode string) {
+	r := newRack(t)
+	g := machine{kernel: kernel, drives: r.drives}.boot(t)
+	t.Run("alone", func(t *testing.T) {
+		b := newBench(t, g, r, fileSystem, mode, 1)
+		// The second pass writes into a recycled segment.
+		for pass := range 2 {
+			for range 8 {
+				b.survives(t, atCommit, 3)
+			}
+			b.survives(t, atResponse, 4)
+			b.survives(t, atCheckpoint, 12)
+			if pass == 0 {
+				b.survives(t, atRecycling, 25)
+			}
+		}
+	})
+	t.Run("three", func(t *testing.T) {
+		b := newBench(t, g, r, fileSystem, mode, 3)
+		b.survives(t, atCommit, 8)
+		b.survives(t, atResponse, 3)
+		b.survives(t, atCheckpoint, 4)
+		b.survives(t, atRecycling, 5)
+	})
 }
 
 // buildNoSync returns a library in which fdatasync does nothing.
