@@ -10,6 +10,7 @@
 //! retention   what a member keeps, in bounded memory
 //! timeline    the recordings of all members on the reader's clock
 //! blame       the cause of one request
+//! stages      where the time of typical requests goes
 //! summary     the slowest percent by cause
 //! ```
 
@@ -18,6 +19,7 @@ mod blame;
 mod cause;
 mod recording;
 mod retention;
+mod stages;
 mod summary;
 #[cfg(test)]
 mod tests;
@@ -30,5 +32,6 @@ pub use recording::{
     Class, Id, Leadership, PATH, Recording, SECONDS_MAX, Second, SlowCall, Span, Stages, Stall,
 };
 pub use retention::Retained;
+pub use stages::{BUCKETS, Breakdown, STAGES, SampledCall, Syncs, bucket, bucket_us};
 pub use summary::{Incident, Share, Summary};
 pub use timeline::Timeline;

@@ -9,6 +9,7 @@ use std::num::{NonZeroU32, ParseIntError};
 use serde::{Deserialize, Serialize};
 
 use crate::cause::Cause;
+use crate::stages::{SampledCall, Syncs};
 
 /// HTTP path of the document. The parameter `seconds` limits its span.
 pub const PATH: &str = "/debug/stalls";
@@ -36,6 +37,11 @@ pub struct Recording {
     pub seconds: Vec<Second>,
     pub stalls: Vec<Stall>,
     pub calls: Vec<SlowCall>,
+    /// Older versions have neither of these.
+    #[serde(default)]
+    pub sampled: Vec<SampledCall>,
+    #[serde(default)]
+    pub syncs: Vec<Syncs>,
     /// [`Second::sleeps_us`] of the time after the last second.
     #[serde(default)]
     pub sleeps_us: Vec<u32>,
@@ -103,7 +109,7 @@ pub struct Stall {
     pub round_trip_us: Option<NonZeroU32>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Class {
     Read,

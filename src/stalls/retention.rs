@@ -5,11 +5,14 @@ use std::collections::{BTreeMap, VecDeque};
 
 use crate::cause::Cause;
 use crate::recording::{Leadership, Recording, SECOND_US, SECONDS_MAX, Second, SlowCall, Stall};
+use crate::stages::{SampledCall, Syncs};
 
 /// Stalls of one second. The shortest are dropped.
 pub(crate) const STALLS_MAX: usize = 48;
 /// Slow calls of one second. The quickest are dropped.
 pub(crate) const CALLS_MAX: usize = 8;
+/// Sampled calls of one second. The most similar ones are merged.
+pub(crate) const SAMPLED_MAX: usize = 24;
 /// Changes of the leader of one shard.
 const LEADERS_MAX: usize = 128;
 /// Wait from which a peer counts as missing.
@@ -17,17 +20,23 @@ const MISSING_PEER_US: u32 = 10_000_000;
 /// Longest gap inside a series of waits.
 const GAP_US_MAX: i64 = 200;
 
-const _: () = assert!(
-    SECONDS_MAX * (STALLS_MAX * size_of::<Stall>() + CALLS_MAX * size_of::<SlowCall>()) < 2 << 20
-);
+const SECOND_BYTES_MAX: usize = STALLS_MAX * size_of::<Stall>()
+    + CALLS_MAX * size_of::<SlowCall>()
+    + SAMPLED_MAX * size_of::<SampledCall>();
+const _: () = assert!(SECONDS_MAX * SECOND_BYTES_MAX < 3 << 20);
+
+type Ended = (Second, Vec<Stall>, Vec<SlowCall>, Vec<SampledCall>);
 
 #[derive(Debug, Default)]
 pub struct Retained {
     since_us: i64,
-    seconds: VecDeque<(Second, Vec<Stall>, Vec<SlowCall>)>,
+    seconds: VecDeque<Ended>,
+    syncs: VecDeque<Syncs>,
     /// Stalls, calls and sleeps of the second that has not ended.
     stalls: Vec<Stall>,
     calls: Vec<SlowCall>,
+    /// By class and length.
+    sampled: Vec<SampledCall>,
     sleeps_us: Vec<u32>,
     leaders: BTreeMap<u32, VecDeque<Leadership>>,
 }
@@ -73,6 +82,32 @@ impl Retained {
         self.calls.truncate(CALLS_MAX);
     }
 
+    pub fn add_sampled(&mut self, new: SampledCall) {
+        let (calls, key) = (&mut self.sampled, |it: &SampledCall| {
+            (it.class, it.length_us())
+        });
+        calls.insert(calls.partition_point(|old| key(old) < key(&new)), new);
+        if calls.len() <= SAMPLED_MAX {
+            return;
+        }
+        let ratio = |at: &usize| 1_000 * calls[at + 1].length_us() / calls[*at].length_us().max(1);
+        let pairs = (0..SAMPLED_MAX).filter(|at| calls[*at].class == calls[at + 1].class);
+        let at = pairs.min_by_key(ratio).expect("there are few classes");
+        let longer = calls.remove(at + 1);
+        calls[at] = SampledCall {
+            count: calls[at].count.saturating_add(longer.count),
+            ..std::cmp::max_by_key(calls[at], longer, |call| call.count)
+        };
+    }
+
+    /// Adds the syncs of a second that has ended.
+    pub fn add_syncs(&mut self, syncs: Syncs) {
+        if self.syncs.len() == SECONDS_MAX {
+            self.syncs.pop_front();
+        }
+        self.syncs.push_back(syncs);
+    }
+
     pub fn add_leadership(&mut self, leadership: Leadership) {
         let changes = self.leaders.entry(leadership.shard).or_default();
         let state = |change: &Leadership| (change.leader, change.voters);
@@ -99,8 +134,10 @@ impl Retained {
             self.since_us = oldest.end_us;
         }
         // The copies have no spare capacity.
+        let (stalls, calls) = (self.stalls.clone(), self.calls.clone());
         self.seconds
-            .push_back((second, self.stalls.clone(), self.calls.clone()));
+            .push_back((second, stalls, calls, self.sampled.clone()));
+        self.sampled.clear();
         self.stalls.clear();
         self.calls.clear();
     }
@@ -118,6 +155,8 @@ impl Retained {
         let kept = || self.seconds.iter().filter(|kept| kept.0.end_us > since_us);
         let stalls = kept().flat_map(|kept| &kept.1).chain(&self.stalls);
         let calls = kept().flat_map(|kept| &kept.2).chain(&self.calls);
+        let sampled = kept().flat_map(|kept| &kept.3).chain(&self.sampled);
+        let syncs = self.syncs.iter().filter(|syncs| syncs.end_us > since_us);
         let leaders = self.leaders.values().flat_map(|changes| {
             let before = changes.partition_point(|change| change.at_us <= since_us);
             changes.range(before.saturating_sub(1)..)
@@ -137,6 +176,11 @@ impl Retained {
                 .filter(|call| call.end_us > since_us)
                 .copied()
                 .collect(),
+            sampled: sampled
+                .filter(|call| call.end_us > since_us)
+                .copied()
+                .collect(),
+            syncs: syncs.cloned().collect(),
             sleeps_us: self.sleeps_us.clone(),
             ..Recording::default()
         }

@@ -7,7 +7,8 @@ use serde::Serialize;
 
 use crate::blame::{Blame, Moment, Request, dominant};
 use crate::cause::Cause;
-use crate::recording::{Class, Id, Stall};
+use crate::recording::{Class, Id, Span, Stall};
+use crate::stages::Breakdown;
 use crate::timeline::Timeline;
 
 /// Shortest stall that [`Timeline::incidents`] lists.
@@ -26,6 +27,8 @@ pub struct Summary {
     pub advice: Option<String>,
     /// Result of [`Timeline::incidents`].
     pub stalls: Vec<Incident>,
+    /// Stages of typical calls.
+    pub stages: Vec<Breakdown>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -88,6 +91,10 @@ impl Timeline {
             slowest,
             advice,
             stalls,
+            stages: self.breakdowns(Span {
+                begin_us: i64::MIN,
+                end_us: i64::MAX,
+            }),
         }
     }
 

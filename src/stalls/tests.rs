@@ -503,6 +503,17 @@ fn any_numbers() {
                     ..Second::default()
                 }],
                 stalls: stalls.into(),
+                sampled: vec![SampledCall {
+                    class: Class::Write,
+                    end_us: any(),
+                    count: any() as u32,
+                    peer: None,
+                    stages_us: [any() as u32; 6],
+                }],
+                syncs: vec![Syncs {
+                    end_us: any(),
+                    counts: vec![(any() as u32, any() as u32)],
+                }],
                 calls: vec![SlowCall {
                     end_us: any(),
                     ..call(any() as u32, 0, stages)

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::recording::{Id, Leadership, Recording, SECOND_US, SECONDS_MAX, SlowCall, Span, Stall};
+use crate::stages::{SampledCall, Syncs};
 
 /// Bound for the times of a member, so that no arithmetic on them overflows.
 const TIME_US_MAX: i64 = 1 << 54;
@@ -22,6 +23,8 @@ pub(crate) struct Member {
     pub(crate) stalls: BySecond<Stall>,
     pub(crate) calls: BySecond<SlowCall>,
     pub(crate) call_count: u64,
+    pub(crate) sampled: Vec<SampledCall>,
+    pub(crate) syncs: Vec<Syncs>,
     /// Each recorded second, with its [`Second::sleeps_us`](crate::Second::sleeps_us).
     seconds: BySecond<(Span, Vec<u32>)>,
 }
@@ -64,6 +67,18 @@ impl Timeline {
             if call.end_us > known_us {
                 member.calls.add(call, call.span(), recorded);
             }
+        }
+        for mut call in recording.sampled {
+            call.end_us = shifted(call.end_us);
+            member
+                .sampled
+                .extend((call.end_us > known_us).then_some(call));
+        }
+        for mut syncs in recording.syncs {
+            syncs.end_us = shifted(syncs.end_us);
+            member
+                .syncs
+                .extend((syncs.end_us > known_us).then_some(syncs));
         }
         let mut begin_us = begin_us;
         let mut add_second = |end_us: i64, sleeps_us| {

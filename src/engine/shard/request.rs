@@ -483,6 +483,8 @@ pub struct Answer {
     pub ticket: Ticket,
     /// Time at which the shard began to work on the request: the end of its wait in queues.
     pub begun: Instant,
+    /// Time at which the shard responded.
+    pub ended: Instant,
     /// For the response header.
     pub header: Header,
     /// The answer itself.
@@ -498,6 +500,7 @@ impl Answer {
         Answer {
             ticket,
             begun: Instant::default(),
+            ended: Instant::default(),
             header: Header::default(),
             result: Err(refusal),
         }

@@ -231,12 +231,13 @@ impl Shard {
 
     fn route_responses(&mut self, effects: &mut Effects) {
         let knows_limits = self.may_write(Feature::WriteLimits);
+        let now = self.requests.pending.now;
         for response in self.requests.outgoing.drain(..) {
             match response.to {
-                Origin::Client(ticket) if self.sharding.is_spread(ticket) => {
-                    self.sharding.root_answered(response.into_answer(ticket))
-                }
-                Origin::Client(ticket) => effects.answers.push(response.into_answer(ticket)),
+                Origin::Client(ticket) if self.sharding.is_spread(ticket) => self
+                    .sharding
+                    .root_answered(response.into_answer(ticket, now)),
+                Origin::Client(ticket) => effects.answers.push(response.into_answer(ticket, now)),
                 // That member finds the outcome in its log, or another leader's.
                 Origin::Member { term: Some(_), .. }
                     if matches!(

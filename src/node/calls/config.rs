@@ -16,6 +16,7 @@ use crate::budget::ClientMemory;
 use crate::config::FlagValues;
 use crate::driver::demand::Demand;
 use crate::driver::leaders::Leaders;
+use crate::driver::milestones::Milestones;
 use crate::io::spread::Loads;
 use crate::limits::{
     EDGE_CONNECTIONS_DEFAULT, EDGE_CORE_HELD_BYTES_DEFAULT, EDGE_STREAMS_DEFAULT,
@@ -86,6 +87,8 @@ pub struct EdgeConfig {
     pub demand: Arc<Demand>,
     /// Leaders and term. Set by the cores of the shards.
     pub leaders: Arc<Leaders>,
+    /// Times of the shards' recent entries.
+    pub milestones: Arc<Milestones>,
     /// `--watch-progress-notify-interval`: time after which a watch that wants it gets an empty response.
     pub watch_notify_interval: Duration,
     /// Division of the keys among the shards.
@@ -133,6 +136,7 @@ impl Default for EdgeConfig {
             is_learner: Arc::default(),
             demand: Arc::new(Demand::new(1, SHARDS_MAX)),
             leaders: Arc::default(),
+            milestones: Arc::default(),
             watch_notify_interval: Duration::from_secs(10 * 60),
             backups: Backups::default(),
             prefixes: Prefixes::default(),

@@ -29,6 +29,7 @@ use super::demand::{Demand, Offer};
 use super::group::{Group, Peers};
 use super::heap_meter::HeapMeter;
 use super::leaders::Leaders;
+use super::milestones::{Milestones, NoteTaker};
 use super::recorder::Recorder;
 use super::router::{Doorbell, Outbound, Router, Session};
 use super::scrub::Scrubbed;
@@ -116,6 +117,8 @@ pub struct ShardCore {
     pub demand: Arc<Demand>,
     /// Leaders and term, as the connections of all cores read them.
     pub leaders: Arc<Leaders>,
+    /// Times of recent entries, for the same readers.
+    pub milestones: Arc<Milestones>,
 }
 
 /// Steps of a member's shutdown.
@@ -173,6 +176,7 @@ pub struct Turns {
     lost: Vec<CoreId>,
     timing: Timing,
     waits: Waits,
+    notes: NoteTaker,
     heap: HeapMeter,
     /// Whether this member has begun to serve clients.
     serving: bool,
@@ -217,6 +221,7 @@ impl Turns {
             lost: Vec::new(),
             timing: Timing::default(),
             waits: Waits::default(),
+            notes: NoteTaker::default(),
             heap: HeapMeter::default(),
             serving: false,
             removal_told: false,
@@ -391,6 +396,8 @@ impl Turns {
         let shard = &self.core.shard;
         let (term, loss) = (shard.raft().term(), shard.leader_loss());
         self.core.leaders.observe(shard.id(), term, loss, now);
+        let (milestones, clock) = (&self.core.milestones, self.core.clock);
+        self.notes.note_turn(milestones, shard, now, clock);
         // First, so that a request for progress that follows a response finds the revision of that response.
         self.offer_changes();
         if !self.outgoing.is_empty() {
@@ -444,6 +451,7 @@ impl Turns {
                     ..
                 } => {
                     self.last_write = now;
+                    self.core.stats.count_sync(self.timing.commit_age(now));
                     self.hand_in(Event::CommitDurable(commit), now, steps);
                 }
                 LogDone::Durable {
@@ -634,6 +642,9 @@ impl Turns {
         let from = self.waits.before_event(&event, &self.core.shard, now);
         self.core.shard.handle(event, now, steps, &mut self.effects);
         self.waits.after_event(from, &self.core.shard, now);
+        if let Some(from) = from {
+            self.notes.after_event(from, &self.core.shard);
+        }
         self.perform(now);
     }
 

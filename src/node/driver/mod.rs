@@ -14,6 +14,7 @@ mod heap_meter;
 mod key_filter;
 pub mod leaders;
 mod log_reads;
+pub mod milestones;
 pub mod recorder;
 pub mod recovery;
 pub mod router;

@@ -340,6 +340,7 @@ mod tests {
         Answer {
             ticket,
             begun: Instant(0),
+            ended: Instant(0),
             header: Header::default(),
             result: Err(Refusal::NoLeader),
         }

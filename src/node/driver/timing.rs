@@ -1,6 +1,7 @@
 //! Durations between the effects of a shard and the events that end them, for the metrics.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use kontiki_engine::base::{Index, Instant, MemberId};
 use kontiki_engine::checkpoint::Source;
@@ -68,6 +69,10 @@ impl Transfers {
 }
 
 impl Timing {
+    pub(super) fn commit_age(&self, now: Instant) -> Duration {
+        now.since(self.commit)
+    }
+
     pub(super) fn note_effects(&mut self, effects: &Effects, now: Instant) {
         if effects
             .log

@@ -11,6 +11,7 @@ use crossbeam::utils::CachePadded;
 use kontiki_engine::base::limits::{CORE_FROZEN, TURN_MAX};
 use kontiki_engine::base::{Instant, ShardId};
 use kontiki_engine::shard::activity::Activity;
+use kontiki_stalls::{BUCKETS, bucket};
 use rustix::process::Pid;
 
 /// Flag in `OwnCounters::idle_nanos`.
@@ -25,6 +26,7 @@ pub struct CoreStats {
     untaken_freeze: AtomicU64,
     /// Longest sleep that may hide a pause, until the recording takes it, in nanoseconds.
     untaken_sleep: AtomicU64,
+    syncs: SyncCounts,
     /// Work in progress of the core's shards.
     pub activity: Activity,
     /// First shard on this core, once it runs.
@@ -50,6 +52,16 @@ struct OwnCounters {
     ring_operations: AtomicU64,
     stalls: AtomicU64,
     longest_turn_nanos: AtomicU64,
+}
+
+/// Syncs of the core's logs, by the [`bucket`] of their length.
+#[derive(Debug)]
+struct SyncCounts([AtomicU64; BUCKETS]);
+
+impl Default for SyncCounts {
+    fn default() -> SyncCounts {
+        SyncCounts(std::array::from_fn(|_| AtomicU64::new(0)))
+    }
 }
 
 /// A reading of [`CoreStats`].
@@ -96,6 +108,15 @@ impl CoreStats {
     /// Counts a batch from another core.
     pub fn count_mail(&self) {
         bump(&self.own.mail);
+    }
+
+    pub(crate) fn count_sync(&self, took: Duration) {
+        bump(&self.syncs.0[bucket(took.as_micros().try_into().unwrap_or(u32::MAX))]);
+    }
+
+    /// Returns the number of syncs in a [`bucket`].
+    pub(crate) fn sync_count(&self, bucket: usize) -> u64 {
+        self.syncs.0[bucket].load(Ordering::Relaxed)
     }
 
     /// Counts a batch of receives or sends.

@@ -9,6 +9,7 @@ use kontiki_etcd::api::method::Method;
 use kontiki_etcd::api::status::Code;
 
 use super::latencies::Latencies;
+use super::sampled::SampledCalls;
 
 /// Number with a single writer, and so without locked instructions.
 #[derive(Debug, Default)]
@@ -136,6 +137,7 @@ pub struct EdgeCounters {
     pub(crate) slow_watches: Counter,
     pub(crate) unread_watch_responses: Counter,
     pub(crate) latencies: Latencies,
+    pub(crate) sampled: SampledCalls,
     by_method: ByMethod,
 }
 

@@ -22,5 +22,6 @@ pub(crate) mod notes;
 pub(crate) mod observer;
 pub(crate) mod partial_calls;
 mod recording;
+pub(crate) mod sampled;
 mod sampler;
 pub mod status_port;

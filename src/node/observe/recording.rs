@@ -49,9 +49,12 @@ impl Metrics {
             loop {
                 pause(Duration::from_secs(1));
                 let mut kept = metrics.collect();
-                let second = sampler.sample(&metrics, clock.now(), wall());
+                let (second, syncs) = sampler.sample(&metrics, clock.now(), wall());
                 let has_calls = second.calls > 0;
                 kept.retained.end_second(second);
+                if !syncs.counts.is_empty() {
+                    kept.retained.add_syncs(syncs);
+                }
                 drop(kept);
                 // Two seconds, because a core may report a pause after this thread has resumed from it.
                 if has_calls
@@ -106,6 +109,9 @@ impl Metrics {
         for (number, (core, stats)) in self.cores().enumerate() {
             for call in core.latencies.take_slowest() {
                 kept.retained.add_call(call);
+            }
+            for call in core.sampled.take() {
+                kept.retained.add_sampled(call);
             }
             let sleep_us = stats.take_sleep().as_micros().try_into();
             kept.retained

@@ -5,7 +5,7 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use kontiki_engine::base::Instant;
 use kontiki_etcd::api::status::Code;
-use kontiki_stalls::Second;
+use kontiki_stalls::{BUCKETS, Second, Syncs, bucket_us};
 
 use super::latencies::{self, CLASSES, Durations};
 use super::metrics::Metrics;
@@ -28,6 +28,7 @@ struct Totals {
     failed: u64,
     syncs: u64,
     sync_seconds: f64,
+    sync_buckets: [u64; BUCKETS],
     idle_nanos: Vec<u64>,
 }
 
@@ -40,7 +41,12 @@ impl Sampler {
     }
 
     /// Returns the sample of the time since the last one.
-    pub(super) fn sample(&mut self, metrics: &Metrics, now: Instant, wall: Duration) -> Second {
+    pub(super) fn sample(
+        &mut self,
+        metrics: &Metrics,
+        now: Instant,
+        wall: Duration,
+    ) -> (Second, Syncs) {
         let before = std::mem::replace(&mut self.totals, Totals::read(metrics, now));
         let after = &self.totals;
         for (core, _) in metrics.cores() {
@@ -50,9 +56,14 @@ impl Sampler {
         let rate = |before: u64, after: u64| after.saturating_sub(before) as f32 / seconds;
         let syncs = after.syncs - before.syncs;
         let idle = before.idle_nanos.iter().zip(&after.idle_nanos);
-        Second {
+        let counts = (0..BUCKETS).filter_map(|at| {
+            let count = after.sync_buckets[at] - before.sync_buckets[at];
+            (count > 0).then(|| (bucket_us(at), count as u32))
+        });
+        let (end_us, counts) = (stalls::micros(now), counts.collect());
+        let second = Second {
             sleeps_us: Vec::new(),
-            end_us: stalls::micros(now),
+            end_us,
             time_ms: wall.as_millis() as u64,
             calls: self.durations.iter().map(Histogram::len).sum(),
             reads_per_second: rate(before.served[0], after.served[0]),
@@ -65,7 +76,8 @@ impl Sampler {
             core_loads: idle
                 .map(|(before, after)| (1.0 - rate(*before, *after) / 1e9).max(0.0))
                 .collect(),
-        }
+        };
+        (second, Syncs { end_us, counts })
     }
 }
 
@@ -83,6 +95,9 @@ impl Totals {
                 .sum(),
             syncs: METERS.log_sync.get_sample_count(),
             sync_seconds: METERS.log_sync.get_sample_sum(),
+            sync_buckets: std::array::from_fn(|at| {
+                metrics.cores().map(|(_, stats)| stats.sync_count(at)).sum()
+            }),
             idle_nanos: metrics
                 .cores()
                 .map(|(_, stats)| stats.idle_nanos(now))

@@ -200,6 +200,7 @@ pub(super) fn edge_config(
         is_learner: Arc::default(),
         demand: Arc::new(Demand::new(core_count, prefixes.shard_count())),
         leaders: Arc::default(),
+        milestones: Arc::default(),
         flags: config.flags.clone(),
         console: (config.flags.is_on("console") && config.flags.is_on("enable-grpc-gateway"))
             .then(|| Arc::new(crate::rpc::Console::new(config.raft.election_timeout))),

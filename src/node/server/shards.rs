@@ -295,6 +295,7 @@ async fn recover_shard(
             heap::allocated_bytes().saturating_sub(clients.held_bytes())
         }),
         leaders: Arc::clone(&shared.edge.leaders),
+        milestones: Arc::clone(&shared.edge.milestones),
         client_bytes_max: shared.edge.held_bytes_max,
         demand: Arc::clone(&shared.edge.demand),
     };

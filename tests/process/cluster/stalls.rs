@@ -58,3 +58,27 @@ fn a_new_log_is_no_stall() {
         (!page.contains("\"disk\"")).then_some(()).ok_or(page)
     });
 }
+
+/// Goal: `explain` divides the time of puts at a follower. They wait for its leader, and reads need no sync.
+#[test]
+fn stages_of_typical_requests() {
+    let group = Group::start("stages", &[]);
+    wait_for(|| {
+        let (leader, _) = block_on(group.leader());
+        let follower = (leader + 1) % 3;
+        for command in ["put k v", "get k"].repeat(6) {
+            group.ctl(follower, command)?;
+        }
+        let text = group.ctl(follower, "explain -w json")?;
+        let reports: Value = serde_json::from_str(&text).expect("JSON");
+        let rows = &reports[0]["latency"]["stages"];
+        let has = |row: usize, stage: usize| rows[row]["stages_us"][stage].as_f64() > Some(0.0);
+        let (sync, peer, send) = (2, 3, 5);
+        let is_divided = [sync, peer, send].map(|stage| (has(0, stage), has(1, stage)))
+            == [(true, false), (true, true), (true, true)];
+        let has_table = group.ctl(follower, "explain")?.contains("  write p50  ");
+        (is_divided && has_table && rows[0]["peer"] == *group.options[leader].name)
+            .then_some(())
+            .ok_or(text)
+    });
+}

@@ -12,7 +12,7 @@ use kontiki_engine::keyspace::auth::AuthError;
 use kontiki_etcd::api::pb::etcdserverpb::{Member, MemberListRequest, StatusRequest};
 use kontiki_node::observe::advice::findings::{Facts, Finding, finding};
 use kontiki_node::observe::advice::survival::{Survival, View};
-use kontiki_stalls::{SECONDS_MAX, Summary};
+use kontiki_stalls::{SECONDS_MAX, STAGES, Summary};
 use serde_json::{Value, json};
 
 use super::endpoint::read_with_majority;
@@ -148,9 +148,33 @@ impl Latency {
         }
     }
 
-    /// Returns an empty text if nothing was slow.
+    fn stages(&self) -> String {
+        if self.summary.stages.is_empty() {
+            return String::new();
+        }
+        let names = STAGES.map(|name| format!("{name:>11}")).concat();
+        let mut text = format!(
+            "\nTime of typical requests inside the members in the last {} s, in us:\n{:13}{names}{:>11}  usual peer\n",
+            self.seconds, "", "total"
+        );
+        for row in &self.summary.stages {
+            let cells = row
+                .stages_us
+                .map(|micros| format!("{micros:11.0}"))
+                .concat();
+            let peer = shown(row.peer.as_deref().unwrap_or("-"));
+            text += &format!(
+                "  {:11}{cells}{:11.0}  {peer}\n",
+                row.name(),
+                row.length_us()
+            );
+        }
+        text
+    }
+
+    /// Returns an empty text without requests and stalls.
     fn text(&self) -> String {
-        let (seconds, calls, mut text) = (self.seconds, self.summary.calls, String::new());
+        let (seconds, calls, mut text) = (self.seconds, self.summary.calls, self.stages());
         if let Some(advice) = &self.summary.advice {
             let slow = self.summary.slow_calls;
             text += &format!("\nSlowest {slow} of {calls} requests in the last {seconds} s:\n");

@@ -53,10 +53,11 @@ const _: () = assert!(size_of::<Outgoing>() <= MOVED_BYTES_MAX);
 
 impl Outgoing {
     /// Returns the response as the connections of this member take it.
-    pub(crate) fn into_answer(self, ticket: Ticket) -> Answer {
+    pub(crate) fn into_answer(self, ticket: Ticket, ended: Instant) -> Answer {
         Answer {
             ticket,
             begun: self.begun,
+            ended,
             header: self.header,
             result: self.result,
         }

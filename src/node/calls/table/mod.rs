@@ -56,6 +56,7 @@ use crate::observe::counters::{Stages, count};
 use crate::observe::latencies::CallDetails;
 use crate::observe::metrics::RARE;
 use crate::observe::observer::Source;
+use crate::observe::sampled::Answered;
 use crate::wire::grpc::{self, Assembler, RequestFields};
 
 /// Receiver of responses: an HTTP/2 connection, or the buffer of a call of the JSON gateway.
@@ -109,6 +110,8 @@ pub(crate) struct Calls<S: Sink> {
     /// Bytes of large messages that may still be sent in this pass.
     room: usize,
     progress: Progress,
+    /// Set if a call of this turn was sampled.
+    has_sampled: bool,
     /// Bytes of compressed messages that were unpacked in this turn.
     unpacked_bytes: usize,
     /// Unsent bytes above which nothing more is written, in this turn.
@@ -146,6 +149,7 @@ impl<S: Sink> Calls<S> {
             sink,
             calls: Slab::new(),
             relay: None,
+            has_sampled: false,
             generation: 0,
             held: Share::ALL.map(|(share, _)| edge.budget.hold(share).of(groups)),
             queues: Queues::default(),
@@ -604,6 +608,14 @@ impl<S: Sink> Calls<S> {
         are_ready || !streams.is_empty()
     }
 
+    /// Notes that the responses of this turn are sent.
+    pub(crate) fn note_sent(&mut self) {
+        if std::mem::take(&mut self.has_sampled) {
+            let sampled = &self.edge.counters().sampled;
+            sampled.note_sent(self.now, self.edge.clock.now());
+        }
+    }
+
     /// Has the next pass look for the next piece of a call.
     fn await_piece(&mut self, slot: u32) {
         self.has_new_awaited = true;
@@ -651,6 +663,17 @@ impl<S: Sink> Calls<S> {
                     .notes
                     .stages(method, answer.result.is_ok(), stages, address);
                 let call = &mut self.calls[slot as usize];
+                if answer.result.is_ok() {
+                    let answered = Answered {
+                        method,
+                        shard: call.shard,
+                        began: call.began,
+                        answer: &answer,
+                        now: self.now,
+                    };
+                    let sampled = &self.edge.counters().sampled;
+                    self.has_sampled |= sampled.observe(&answered, &self.edge.config.milestones);
+                }
                 (call.message, call.executed) = (None, Some((begun, self.now)));
                 let response = match answer.result {
                     Ok(response) => response,

@@ -355,6 +355,7 @@ impl<IO: Duplex> Future for Http2<IO> {
         let this = &mut *self;
         this.begin_turn(cx);
         let mut result = this.poll_turn(cx);
+        this.calls.note_sent();
         if result.is_pending() && this.departure.is_some() && this.is_ready_to_move() {
             this.count_bytes();
             return Poll::Ready(());

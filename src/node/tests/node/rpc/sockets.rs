@@ -28,6 +28,7 @@ async fn shard(doorbell: Rc<Doorbell>, outbound: Rc<Outbound>, router: Rc<Router
         router.deliver(batch.drain(..).map(|request| Answer {
             ticket: request.ticket,
             begun: Default::default(),
+            ended: Default::default(),
             header: Header::default(),
             result: Ok(match request.request {
                 Request::Read(ReadRequest::Range(range)) if range.keys_only => {

@@ -214,6 +214,7 @@ fn answer(request: &ClientRequest, revision: i64, result: Result<Response, Refus
     Answer {
         ticket: request.ticket,
         begun: Default::default(),
+        ended: Default::default(),
         header: Header {
             revision,
             term: Term(7),
