@@ -9,6 +9,8 @@ import { ago, byName, count, duration, percent, short, size } from "./text.js";
 export const CHART_SPAN_MS = 600_000;
 /** A chart begins with this span, and grows with its samples. */
 const CHART_SPAN_MS_MIN = 30_000;
+/** Resolution of the times of a member. */
+const TIME_MS_MIN = 0.001;
 /** Samples that are further apart get no line between them. */
 const GAP_MS = 5_000;
 /** Classes c0 to c5 of the style sheet. */
@@ -124,11 +126,11 @@ function charts(state, samples) {
   ]);
   const frame = { now: state.time_ms, member: memberName(state, state.id), samples };
   return [
-    chart(frame, "Requests per second", rates, (rate) => short(Math.round(rate * 10) / 10), 10),
-    chart(frame, "Write latency", percentiles("write_ms"), duration),
-    chart(frame, "Read latency", percentiles("read_ms"), duration),
-    chart(frame, "Log sync time", [["mean", 0, (sample) => sample.sync_ms]], duration),
-    chart(frame, "Load of each core", cores, percent, 0.1),
+    chart(frame, "Requests per second", rates, (rate) => short(Math.round(rate * 10) / 10), linear(10)),
+    chart(frame, "Write latency", percentiles("write_ms"), duration, logarithmic),
+    chart(frame, "Read latency", percentiles("read_ms"), duration, logarithmic),
+    chart(frame, "Log sync time", [["mean", 0, (sample) => sample.sync_ms]], duration, logarithmic),
+    chart(frame, "Load of each core", cores, percent, linear(0.1)),
   ];
 }
 
@@ -139,13 +141,37 @@ function roundUp(value) {
 }
 
 /**
+ * The values at the top, the middle and the bottom of a chart, and the height of any value, from 0 to 1.
+ * @typedef {{ticks: number[], height: (value: number) => number}} Axis
+ */
+
+/** @param {number} topMin Lowest upper end of the axis. @returns {(values: number[]) => Axis} */
+function linear(topMin) {
+  return (values) => {
+    const top = roundUp(values.reduce((a, b) => Math.max(a, b), topMin));
+    return { ticks: [top, top / 2, 0], height: (value) => value / top };
+  };
+}
+
+/** Keeps a median visible beside a spike. An even number of decades has a round middle. @param {number[]} times @returns {Axis} */
+function logarithmic(times) {
+  const powers = (times.length > 0 ? times : [1]).map((time) => Math.log10(Math.max(time, TIME_MS_MIN)));
+  const bottom = Math.floor(powers.reduce((a, b) => Math.min(a, b)));
+  const half = Math.max(1, Math.ceil((powers.reduce((a, b) => Math.max(a, b)) - bottom) / 2));
+  return {
+    ticks: [2, 1, 0].map((step) => 10 ** (bottom + step * half)),
+    height: (time) => (Math.log10(Math.max(time, TIME_MS_MIN)) - bottom) / (2 * half),
+  };
+}
+
+/**
  * @param {{now: number, member: string, samples: Sample[]}} frame
  * @param {string} title @param {Line[]} lines @param {(value: number) => string} format
- * @param {number} topMin Lowest upper end of the axis.
+ * @param {(values: number[]) => Axis} fit
  */
-function chart({ now, member, samples }, title, lines, format, topMin = 0.1) {
+function chart({ now, member, samples }, title, lines, format, fit) {
   const values = lines.flatMap(([, , value]) => samples.map(value)).filter((value) => typeof value === "number");
-  const top = roundUp(values.reduce((a, b) => Math.max(a, b), topMin));
+  const { ticks, height } = fit(values);
   const last = samples.at(-1);
   const end = last && now - last.time_ms < GAP_MS ? last.time_ms : now;
   const span = Math.max(CHART_SPAN_MS_MIN, end - (samples[0]?.time_ms ?? end));
@@ -157,7 +183,7 @@ function chart({ now, member, samples }, title, lines, format, topMin = 0.1) {
       const [y, time] = [value(sample), sample.time_ms];
       if (typeof y === "number") {
         if (time - previous > GAP_MS) runs.push([]);
-        runs.at(-1)?.push(`${(100 - (100 * (end - time)) / span).toFixed(2)} ${(100 - (100 * y) / top).toFixed(2)}`);
+        runs.at(-1)?.push(`${(100 - (100 * (end - time)) / span).toFixed(2)} ${(100 - 100 * height(y)).toFixed(2)}`);
       }
       previous = typeof y === "number" ? time : Number.NEGATIVE_INFINITY;
     }
@@ -182,7 +208,7 @@ function chart({ now, member, samples }, title, lines, format, topMin = 0.1) {
     html(
       "div",
       "plot",
-      html("div", "y-axis", ...labels([format(top), format(top / 2), "0"])),
+      html("div", "y-axis", ...labels(ticks.map((tick) => (tick > 0 ? format(tick) : "0")))),
       svg("svg", box, grid, ...paths.reverse()),
       html("div", "x-axis", ...labels([ago(span / 1000), "now"])),
       values.length === 0 && html("span", "idle", last ? "No activity" : "Measuring…"),
