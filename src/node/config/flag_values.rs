@@ -47,8 +47,16 @@ impl FlagValues {
         FlagValues(FLAGS.iter().filter_map(kept).collect())
     }
 
-    /// Returns the flags and values for the metrics. They do not tell which security checks are off.
-    pub(crate) fn published(&self) -> impl Iterator<Item = (&'static str, String)> {
+    /// Returns the flags, their values and their defaults for the metrics.
+    pub(crate) fn published(&self) -> Vec<(&'static str, [String; 2])> {
+        let defaults = FlagValues::default();
+        let both = self.texts().zip(defaults.texts());
+        both.map(|((name, value), (_, default))| (name, [value, default]))
+            .collect()
+    }
+
+    /// They do not tell which security checks are off.
+    fn texts(&self) -> impl Iterator<Item = (&'static str, String)> {
         FLAGS.iter().filter_map(|flag| {
             let is_hidden = matches!(flag.group, Group::Member | Group::Security)
                 || flag.name.starts_with("discovery");

@@ -171,7 +171,7 @@ pub(super) fn edge_config(
     const NEVER: Duration = Duration::from_secs(u32::MAX as u64);
     let core_count = loads.core_count();
     let mut metrics = Metrics::new(core_count, config.has_extensive_metrics, clock::wall());
-    metrics.flags = config.flags.published().collect();
+    metrics.flags = config.flags.published();
     EdgeConfig {
         loads: Arc::new(loads),
         request_size_bytes_max: config.limits.request_size_bytes_max,

@@ -56,8 +56,8 @@ pub struct Metrics {
     /// Start of the process, since the Unix epoch.
     pub(crate) started: Duration,
     pub(super) recent: Recent,
-    /// Flags with their values, without secrets.
-    pub(crate) flags: Vec<(&'static str, String)>,
+    /// Flags with their values and defaults, without secrets.
+    pub(crate) flags: Vec<(&'static str, [String; 2])>,
 }
 
 /// Type, name, help and value of a series.
@@ -141,8 +141,8 @@ impl Metrics {
         ] {
             sheet.add_text(name, label, value);
         }
-        for (name, value) in &self.flags {
-            let labels = [("name", *name), ("value", value)];
+        for (name, [value, default]) in &self.flags {
+            let labels = [("name", *name), ("value", value), ("default", default)];
             sheet.add(
                 GAUGE,
                 "kontiki_flag",
