@@ -5,6 +5,7 @@
 //! Only `--delete-data` deletes data.
 
 mod checks;
+mod describe;
 mod differences;
 mod error;
 mod follower;
@@ -103,6 +104,9 @@ pub(crate) struct Arguments {
     /// Also save that certificate as PKCS#12, for a browser. Needs openssl.
     #[arg(long, requires = "issue", conflicts_with_all = ["status", "rejoin", "restore", "recover", "rotate_ca", "remove"])]
     browser: bool,
+    /// Only print the hosts, for kontiki-load.
+    #[arg(long, hide = true, group = "task")]
+    describe: bool,
     /// Stop the whole cluster and uninstall it. Its data stays.
     #[arg(long, group = "task")]
     remove: bool,
@@ -124,11 +128,18 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
         return Err(Error::UnknownName(name.clone()));
     }
     let directory = path.with_file_name(format!("{}.pki", inventory.cluster));
-    if (arguments.issue.is_some() || arguments.rotate_ca) && !Certificates::exist(&directory) {
+    if (arguments.issue.is_some() || arguments.rotate_ca || arguments.describe)
+        && !Certificates::exist(&directory)
+    {
         return Err(Error::NoCertificates(directory));
     }
     // An editor may replace the inventory, and a cluster may have several.
     let mut held = directory.exists().then(|| lock(&directory)).transpose()?;
+    if arguments.describe {
+        let operator = Certificates::preview(&directory)?.operator()?;
+        say!("{}", describe::json(&inventory, &operator));
+        return Ok(());
+    }
     if let Some(user) = &arguments.issue {
         return issue::run(
             &inventory,

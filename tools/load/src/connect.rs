@@ -1,13 +1,14 @@
 //! Connection flags of etcdctl, and their `ETCDCTL_` variables. A flag overrides its variable.
 
 use std::ffi::OsString;
+use std::path::Path;
 use std::process::Command;
 
 use kontiki_client::flags::{ClusterFlags, FlagError, variable};
 use kontiki_client::tls::access::Login;
 
 use crate::flags::Failure;
-use crate::wire::{Access, Endpoint, HTTP2};
+use crate::wire::{Access, Endpoint};
 
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Connection, also as variables such as ETCDCTL_ENDPOINTS")]
@@ -16,7 +17,7 @@ pub(crate) struct ConnectFlags {
     // Without the variables: those of a shell must not turn local trials into trials of a running cluster.
     #[command(flatten)]
     given: ClusterFlags,
-    /// Prefix of the variables.
+    /// Prefix of the variables; empty if none applies.
     #[arg(skip = "ETCDCTL")]
     variables: &'static str,
 }
@@ -29,6 +30,24 @@ impl ConnectFlags {
         ConnectFlags {
             given,
             variables: "AGAINST",
+        }
+    }
+
+    /// Returns the connection to a deployed cluster. No variable applies, because it may be for another one.
+    pub(crate) fn deployed(
+        endpoints: Vec<String>,
+        cacert: &Path,
+        certificate: &Path,
+    ) -> ConnectFlags {
+        ConnectFlags {
+            given: ClusterFlags {
+                endpoints,
+                cacert: Some(cacert.into()),
+                cert: Some(certificate.into()),
+                key_file: Some(certificate.into()),
+                ..ClusterFlags::default()
+            },
+            variables: "",
         }
     }
 
@@ -52,11 +71,8 @@ impl ConnectFlags {
             .iter()
             .map(parse)
             .collect::<Result<_, _>>()?;
-        let tls = endpoints
-            .iter()
-            .any(Endpoint::is_secure)
-            .then(|| files.load(HTTP2));
-        Ok((endpoints, Access::new(tls.transpose()?, login)))
+        let files = endpoints.iter().any(Endpoint::is_secure).then_some(files);
+        Ok((endpoints, Access::load(files, login)?))
     }
 
     /// Passes the flags to a child process.
@@ -68,7 +84,7 @@ impl ConnectFlags {
     /// Returns the flags, with a variable in place of each missing one.
     fn with_variables(&self) -> Result<(ClusterFlags, Option<Login>), String> {
         let (prefix, mut flags) = (self.variables, self.given.clone());
-        let raw = |name| variable(&format!("{prefix}_{name}"));
+        let raw = |name| variable(&format!("{prefix}_{name}")).filter(|_| !prefix.is_empty());
         let text = |name| {
             let text = raw(name).map(OsString::into_string).transpose();
             text.map_err(|_| format!("{prefix}_{name} is not UTF-8; convert its value"))
@@ -112,7 +128,7 @@ pub(crate) fn endpoint(text: &str) -> Result<String, String> {
     parse(text, false).map(|_| text.to_owned())
 }
 
-fn parse(text: &str, prefers_tls: bool) -> Result<Endpoint, String> {
+pub(crate) fn parse(text: &str, prefers_tls: bool) -> Result<Endpoint, String> {
     Endpoint::parse_endpoint(text.trim().trim_end_matches('/'), prefers_tls)
         .map_err(|_| format!("{text:?} is not an endpoint such as http://127.0.0.1:2379"))
 }

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -124,6 +125,25 @@ pub struct Origin {
     pub parameters: BTreeMap<String, String>,
 }
 
+impl Origin {
+    pub(crate) fn new(
+        format: u32,
+        started: Timestamp,
+        target: Target,
+        parameters: Facts,
+    ) -> Origin {
+        Origin {
+            format,
+            command: crate::connect::command_line(),
+            generator_version: env!("CARGO_PKG_VERSION").to_owned(),
+            started: format!("{started:.0}"),
+            target,
+            machine: Machine::read(),
+            parameters: parameters.0.into_iter().collect(),
+        }
+    }
+}
+
 impl<F: Found> Outcome<F> {
     /// Runs an experiment. Fails if it has found nothing.
     pub fn measure(
@@ -147,7 +167,7 @@ impl<F: Found> Outcome<F> {
         target: Target,
         run: impl FnOnce(&mut F) -> Result<(), Failure>,
     ) -> Result<Outcome<F>, Failure> {
-        let started = format!("{:.0}", jiff::Timestamp::now());
+        let started = Timestamp::now();
         let mut found = F::default();
         let partial = match run(&mut found) {
             Err(error) if found.is_empty() => return Err(error),
@@ -156,15 +176,7 @@ impl<F: Found> Outcome<F> {
         let mut parameters = Facts::default();
         spec.describe(&found, &mut parameters);
         parameters.add("seed", spec.setup().seed);
-        let origin = Origin {
-            format: F::FORMAT,
-            command: crate::connect::command_line(),
-            generator_version: env!("CARGO_PKG_VERSION").to_owned(),
-            started,
-            target,
-            machine: Machine::read(),
-            parameters: parameters.0.into_iter().collect(),
-        };
+        let origin = Origin::new(F::FORMAT, started, target, parameters);
         Ok(Outcome {
             origin,
             found,

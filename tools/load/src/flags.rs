@@ -4,10 +4,25 @@ use std::fmt::Debug;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use crate::output::note;
 use crate::shape::RATE_MAX;
 
 /// Reason of a failed subcommand, in one line.
 pub type Failure = Box<dyn std::error::Error>;
+
+/// Asks whether to go on with the plan that was printed, unless the user has said `yes` already.
+pub(crate) fn confirm(yes: bool) -> Result<(), Failure> {
+    if yes {
+        return Ok(());
+    }
+    note("Continue? [y/N]");
+    let mut line = String::new();
+    std::io::stdin().read_line(&mut line)?;
+    match line.trim().to_ascii_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err("nothing was changed; confirm with y, or give --yes".into()),
+    }
+}
 
 /// Checks the value of a flag against its bounds.
 pub(crate) fn within<T: PartialOrd + Debug>(

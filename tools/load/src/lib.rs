@@ -2,9 +2,11 @@
 //!
 //! ```text
 //! cli        flags     connect         subcommands and files of results; values of flags; flags of etcdctl
+//! benchmark                            a deployed cluster with its hosts, in one report
 //! compare                              kontiki beside etcd, in alternating runs
 //! elections  failover  slow            spurious elections; failed members; a slow follower
 //! experiment cluster                   common flags, result and report of these three; servers under control
+//! generators ssh                       load from other hosts; scripts there
 //! run                                  one run of load from start to result
 //! report     progress                  text, HTML, CSV and HdrHistogram logs; the time left
 //! shape      workload                  start times of operations; their choice and bytes
@@ -22,6 +24,7 @@
 // These macros panic when the reader has closed the pipe; `output` does not.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
+pub mod benchmark;
 pub mod cli;
 pub mod cluster;
 pub mod compare;
@@ -30,6 +33,7 @@ pub mod elections;
 pub mod experiment;
 pub mod failover;
 pub mod flags;
+pub mod generators;
 pub mod measure;
 mod output;
 mod progress;
@@ -38,6 +42,7 @@ pub mod result;
 pub mod run;
 pub mod shape;
 pub mod slow;
+mod ssh;
 pub mod wire;
 pub mod workload;
 

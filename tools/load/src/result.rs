@@ -5,6 +5,7 @@
 //! files. Only the functions that read or write a file block.
 
 mod figure;
+mod generator;
 mod host;
 mod latency;
 pub(crate) mod machine;
@@ -21,6 +22,7 @@ use std::io::{self, Read};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use kontiki_stalls::Breakdown;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -28,6 +30,7 @@ use thiserror::Error;
 use crate::workload::Kind;
 
 pub use figure::{Better, Figure};
+pub use generator::Generator;
 pub(crate) use host::busy_warning;
 pub use host::{Host, Stalled};
 pub use latency::{LATENCY_NS_MAX, Latency, LatencyParts, Packed, PackedError, Summary};
@@ -105,6 +108,12 @@ pub struct RunResult {
     /// `None` for servers that this program has started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tail: Option<Tail>,
+    /// Stages of the members' calls; empty unless all loaded members have sampled some.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stages: Vec<Breakdown>,
+    /// Generators on other hosts; empty if this process has made the load.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub generators: Vec<Generator>,
     /// Steps of a ramp; empty for other shapes.
     #[serde(default)]
     pub steps: Vec<RampStep>,
@@ -394,6 +403,8 @@ impl RunResult {
             generator: CpuCost::default(),
             host: None,
             tail: None,
+            stages: Vec::new(),
+            generators: Vec::new(),
             steps: Vec::new(),
             pairing: None,
             optimum: None,

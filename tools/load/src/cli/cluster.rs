@@ -1,12 +1,22 @@
-//! Subcommands that control their servers: `compare`, and the three experiments.
+//! Subcommands that control their servers: `benchmark`, `compare`, and the three experiments.
 
 use std::process::ExitCode;
 
 use super::load::stop_at_signals;
 use super::outputs::{Outputs, RunOutputs};
 use crate::experiment::{Experiment, Found, Outcome};
-use crate::flags::Failure;
-use crate::{compare, failover};
+use crate::flags::{Failure, confirm};
+use crate::{benchmark, compare, failover};
+
+pub(super) fn benchmark(spec: &benchmark::Spec, mut outputs: Outputs) -> Result<ExitCode, Failure> {
+    let prepared = benchmark::Prepared::new(spec)?;
+    let failover = prepared.failover_spec();
+    let failover = prepared.show_plan(failover.as_ref())?;
+    confirm(spec.yes)?;
+    outputs.keep_in(benchmark::OUT_DEFAULT);
+    outputs.prepare()?;
+    deliver(&prepared.measure(failover, &stop_at_signals()?)?, &outputs)
+}
 
 pub(super) fn compare(spec: &compare::Spec, outputs: &RunOutputs) -> Result<ExitCode, Failure> {
     let sides = spec.sides()?;

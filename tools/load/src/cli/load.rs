@@ -10,6 +10,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use super::against::Against;
 use super::clean::clean;
+use super::hosts::Hosts;
 use super::outputs::{RunOutputs, check_distinct};
 use super::require::{self, Requirement};
 use crate::connect::ConnectFlags;
@@ -47,6 +48,8 @@ pub(super) struct LoadArguments {
     keys: Keys,
     #[command(flatten)]
     against: Against,
+    #[command(flatten)]
+    hosts: Hosts,
     #[command(flatten)]
     outputs: RunOutputs,
     /// Name of this run in tables and legends.
@@ -237,13 +240,14 @@ impl LoadArguments {
 
     /// Runs the workload, delivers the result, and returns the exit code.
     pub(super) fn run(&self, workload: WorkloadSpec) -> Result<ExitCode, Failure> {
-        let spec = self.spec(workload)?;
+        let mut spec = self.spec(workload)?;
         if let Some(cpu) = self.shape.cpu {
             kontiki_harness::cpu::bind_to_cpu(cpu)
                 .map_err(|error| format!("--cpu {cpu}: {error}"))?;
         }
         let saved = self.saved()?;
         self.outputs.prepare()?;
+        spec.generators = self.hosts.start(&spec)?;
         let sides = self.against.sides(spec, &self.label)?;
         let stop = stop_at_signals()?;
         let measured = match &sides[..] {
@@ -436,6 +440,8 @@ impl LoadArguments {
                 clock: RecordClock::start(),
             }),
             progress: !self.quiet,
+            generators: None,
+            place: (0, 1),
         })
     }
 

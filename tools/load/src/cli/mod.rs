@@ -6,7 +6,7 @@ use clap::{Parser, Subcommand};
 
 use crate::output::note;
 use crate::workload::Kind;
-use crate::{compare, elections, failover, slow};
+use crate::{benchmark, compare, elections, failover, generators, slow};
 
 use load::LoadArguments;
 use outputs::{Outputs, RunOutputs};
@@ -15,6 +15,7 @@ mod against;
 mod check;
 mod clean;
 mod cluster;
+mod hosts;
 mod lease;
 mod load;
 mod operations;
@@ -52,6 +53,10 @@ enum Command {
     Kube(operations::KubeArguments),
     /// Deletes the keys that loads have written.
     Clean(clean::Arguments),
+    /// Measures a deployed cluster and its hosts, and writes one report.
+    Benchmark(WithOutputs<benchmark::Spec, Outputs>),
+    #[command(hide = true)]
+    Generate,
     /// Compares kontiki with etcd in alternating runs.
     Compare(WithOutputs<compare::Spec, RunOutputs>),
     /// Kills, stops or isolates members under load, and measures the recovery.
@@ -88,6 +93,8 @@ pub fn main() -> ExitCode {
         Command::Watch(arguments) => operations::watch(&arguments),
         Command::Lease(arguments) => lease::run(&arguments),
         Command::Kube(arguments) => operations::kube(&arguments),
+        Command::Benchmark(both) => cluster::benchmark(&both.spec, both.outputs),
+        Command::Generate => generators::serve().map(|()| ExitCode::SUCCESS),
         Command::Compare(both) => cluster::compare(&both.spec, &both.outputs),
         Command::Failover(both) => cluster::failover(&both.spec, &both.outputs),
         Command::AfterFailover(restore) => restore.run().map(|()| ExitCode::SUCCESS),

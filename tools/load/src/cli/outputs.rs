@@ -55,6 +55,13 @@ impl Outputs {
         check_writable(&[&summary, &self.json, &self.html, &self.csv])
     }
 
+    /// Writes the files into `directory`, unless a flag names any.
+    pub(super) fn keep_in(&mut self, directory: &str) {
+        if self.json.is_none() && self.html.is_none() && self.csv.is_none() {
+            self.out.get_or_insert(directory.into());
+        }
+    }
+
     /// Creates the directory of `--out`.
     fn make_directory(&self) -> Result<(), Failure> {
         let Some(directory) = &self.out else {

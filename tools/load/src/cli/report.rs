@@ -7,6 +7,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::outputs::RunOutputs;
+use crate::benchmark::Benchmark;
 use crate::elections::Elections;
 use crate::experiment::{Found, Outcome};
 use crate::failover::Failovers;
@@ -36,6 +37,7 @@ struct Marks {
     cells: Option<IgnoredAny>,
     seen: Option<IgnoredAny>,
     samples: Option<IgnoredAny>,
+    links: Option<IgnoredAny>,
 }
 
 /// Partial and failed results in the files are no failure.
@@ -55,6 +57,10 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
             Marks {
                 samples: Some(_), ..
             } => return experiment::<Slowness>(arguments, &name, &text),
+            // Beside other files, the runs of a benchmark are ordinary ones.
+            Marks { links: Some(_), .. } if arguments.files.len() == 1 && !arguments.merge => {
+                return experiment::<Benchmark>(arguments, &name, &text);
+            }
             Marks { .. } => runs.extend(ResultFile::from_json(&name, &text)?.runs),
         }
     }

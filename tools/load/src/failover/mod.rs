@@ -26,14 +26,17 @@ mod trial;
 mod upgrade;
 mod victim;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use clap::{Args as _, FromArgMatches as _};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::{ClusterOptions, Timing};
+use crate::connect::ConnectFlags;
 use crate::experiment::{Experiment, Setup};
 use crate::flags::{Failure, at_least, duration, within};
 use crate::progress::Progress;
@@ -180,6 +183,32 @@ pub struct Spec {
 }
 
 impl Spec {
+    /// Returns the plan that kills the leader of a deployed cluster once, and freezes it once. It asks no question.
+    pub(crate) fn of_deployed(
+        connect: ConnectFlags,
+        ssh: &str,
+        destinations: BTreeMap<String, String>,
+    ) -> Spec {
+        let command = Spec::augment_args(clap::Command::new("failover").no_binary_name(true));
+        let words = [
+            "--fault=kill,stop",
+            "--trials=2",
+            "--yes",
+            &format!("--ssh={ssh}"),
+        ];
+        let matches = command.try_get_matches_from(words);
+        let spec = matches.and_then(|matches| Spec::from_arg_matches(&matches));
+        let mut spec = spec.expect("these flags are valid");
+        (spec.running.connect, spec.running.faults.destinations) = (connect, destinations);
+        spec
+    }
+
+    /// Returns the most puts that the probes send to one member.
+    pub(crate) fn puts_max(&self) -> u64 {
+        let trial = 2 * self.before + 2 * self.recovery_max + self.after;
+        (self.trials() * trial).div_duration_f64(self.interval) as u64
+    }
+
     /// Returns whether the trials are for a running cluster. Variables alone never decide that.
     pub(crate) fn has_running_cluster(&self) -> bool {
         let faults = &self.running.faults;

@@ -9,7 +9,7 @@ use kontiki_stalls::{Blame, Cause, Class, Id, Request, Span, Timeline, dominant}
 
 use super::slowest::{Slowest, Timed};
 use super::stalls::{Stall, Stalls};
-use crate::result::{OpResult, Reason, Spike, Tail, TailShare};
+use crate::result::{Latency, OpResult, Reason, RunResult, Spike, Tail, TailShare};
 use crate::workload::Kind;
 
 /// Lowest latency of a spike, as a multiple of its operation's median.
@@ -95,6 +95,23 @@ impl Evidence {
                 .recorded_until_ns
                 .map(|ns| ns.saturating_sub(self.from_ns) as f64 / 1e9),
             recorded: self.recorded().map(|member| member.name.clone()).collect(),
+        }
+    }
+
+    /// Adds the members' syncs and stages within the `measured` time. Stages of only some members would mislead.
+    pub(crate) fn add_stages(&self, measured: Span, result: &mut RunResult) {
+        let mut is_complete = true;
+        for (member, server) in result.members.iter_mut().zip(&self.members) {
+            let mut syncs = Latency::new();
+            for (micros, count) in self.timeline.syncs(server.id, measured) {
+                syncs.record_many_ns(u64::from(micros) * 1_000, count.into());
+            }
+            member.syncs = (syncs.count() > 0).then(|| syncs.pack());
+            is_complete &=
+                member.requests.count() == 0 || self.timeline.has_sampled_calls(server.id);
+        }
+        if is_complete {
+            result.stages = self.timeline.breakdowns(measured);
         }
     }
 

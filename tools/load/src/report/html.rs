@@ -52,6 +52,7 @@ fn block(block: &Block, has_neighbour: bool) -> Element {
             .attribute("class", "warning")
             .attribute("role", "alert")
             .text(text),
+        Block::Verbatim(text) => Element::new("pre").text(text),
         Block::Facts(facts) => {
             Element::new("dl").children(facts.shown().flat_map(|(name, value)| {
                 [

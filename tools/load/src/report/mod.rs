@@ -47,6 +47,8 @@ pub enum Block {
     Text(String),
     /// Reason for doubt about the figures: a partial result, a failed check.
     Warning(String),
+    /// Output of another program, line by line.
+    Verbatim(String),
     Facts(Facts),
     Table(Table),
     /// Chart; left out in text.
@@ -159,6 +161,7 @@ fn block_text(block: &Block) -> Option<String> {
     Some(match block {
         Block::Headline(paragraph) | Block::Text(paragraph) => line(paragraph),
         Block::Warning(warning) => line(&format!("!! {warning}")),
+        Block::Verbatim(text) => text.lines().map(line).collect(),
         Block::Facts(facts) => {
             let width = facts.shown().map(|(name, _)| name.chars().count()).max();
             let width = width.unwrap_or(0);

@@ -5,12 +5,14 @@
 
 mod causes;
 mod curves;
+mod generators;
 mod headline;
 mod host;
 mod members;
 mod pooled;
 mod saved;
 mod settings;
+mod stages;
 mod steady;
 mod throughput;
 
@@ -33,7 +35,9 @@ pub const RUNS_MAX: usize = 1_000;
 /// Limit of bars in the chart of costs.
 const BARS_MAX: usize = 16;
 
-const SLOWEST: &str = "Slowest percent";
+pub(crate) const RATES: &str = "Highest sustained rate";
+pub(crate) const SLOWEST: &str = "Slowest percent";
+pub(crate) const STAGES: &str = "Where the time goes";
 const PARTS: &str = "Parts of the latency";
 
 /// The report of these runs, at most [`RUNS_MAX`] of them.
@@ -106,13 +110,21 @@ pub fn report_beside(runs: &[RunResult], saved: &[RunResult]) -> Report {
         report.push(SLOWEST, causes::table(&shown));
         report.push("Members", members::table(&shown));
     }
+    report.push(STAGES, stages::blocks(&shown));
     report.add(PARTS.into(), Vec::from_iter(parts(&shown)), shown.single());
+    report.push("Generators", generators::table(&shown));
     report.push("The generator and its machine", host::table(&shown));
-    report.push("Highest sustained rate", steps(&shown));
+    report.push(RATES, steps(&shown));
     report.push("Latency by percentile", percentiles);
+    report.push("Syncs by percentile", curves::syncs(&shown));
     report.push(
         "Over time",
-        [curves::over_time(&shown), members::over_time(&shown)].concat(),
+        [
+            curves::heat_maps(&shown),
+            curves::over_time(&shown),
+            members::over_time(&shown),
+        ]
+        .concat(),
     );
 
     report.add(
@@ -122,13 +134,12 @@ pub fn report_beside(runs: &[RunResult], saved: &[RunResult]) -> Report {
     );
     if let [run] = runs {
         report.push("Setup", vec![Block::Facts(facts(run))]);
-        report.push(
-            "Settings of the members",
-            Vec::from_iter(Settings::of(runs).list()),
-        );
     } else {
         report.push("Setup", vec![overview(&shown)]);
         report.push("Each run", details(&shown));
+    }
+    if comparisons.is_empty() {
+        report.push("Settings of the members", Settings::of(runs).list());
     }
     report.make_room(&[PARTS, SLOWEST]);
     report

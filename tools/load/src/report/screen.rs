@@ -52,7 +52,7 @@ fn blocks(section: &Section, rows_max: usize) -> Vec<String> {
             Block::Headline(text) | Block::Text(text) => Some(wrapped(text, "")),
             Block::Warning(text) => Some(wrapped(text, "!! ")),
             Block::Table(table) => Some(table.cut(rows_max, COLUMNS_MAX)),
-            Block::Facts(_) | Block::Chart(_) => block_text(block),
+            Block::Verbatim(_) | Block::Facts(_) | Block::Chart(_) => block_text(block),
         });
         let more = (!rest.is_empty()).then(|| format!("!! and {} more\n", rest.len()));
         texts.chain(more).collect::<String>()

@@ -73,6 +73,8 @@ fn sample(label: &str, step_ns: u64) -> RunResult {
         steady: None,
         host: None,
         tail: None,
+        stages: Vec::new(),
+        generators: Vec::new(),
         notes: Vec::new(),
         partial: None,
     }
@@ -720,6 +722,8 @@ fn causes_and_disturbances() {
         requests: OpResult::new(""),
         readings: Vec::new(),
         settings: BTreeMap::new(),
+        defaults: Default::default(),
+        syncs: None,
     });
     run.host = Some(Host {
         stolen_ns: Some(400_000_000),

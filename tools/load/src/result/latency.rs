@@ -96,6 +96,11 @@ impl Latency {
         self.0.saturating_record(latency_ns);
     }
 
+    /// Records `count` latencies of one length.
+    pub fn record_many_ns(&mut self, latency_ns: u64, count: u64) {
+        self.0.saturating_record_n(latency_ns, count);
+    }
+
     /// Removes all values, and keeps the memory.
     pub fn clear(&mut self) {
         self.0.reset();

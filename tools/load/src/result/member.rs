@@ -1,10 +1,10 @@
 //! Part of a run that concerns one member: the requests that it got, and its own metrics.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::OpResult;
+use super::{OpResult, Packed};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MemberResult {
@@ -19,6 +19,12 @@ pub struct MemberResult {
     /// Settings that its metrics showed at the start.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, String>,
+    /// Names of the settings that had their defaults.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub defaults: BTreeSet<String>,
+    /// Lengths of its syncs, if it records them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub syncs: Option<Packed>,
 }
 
 /// Changes of a member's metrics since their previous read. A figure is missing after a restart.
@@ -73,6 +79,11 @@ pub(super) fn append(
                 .retain(|reading| reading.at_seconds > offset_seconds + overlap_seconds);
         }
         own.readings.extend(next.readings);
+        if overlap_seconds == 0.0 {
+            own.syncs = (own.syncs.iter().zip(&next.syncs))
+                .map(|(a, b)| Packed::sum([a, b]))
+                .next();
+        }
         if own.role != next.role {
             MemberResult::CHANGED.clone_into(&mut own.role);
         }

@@ -5,6 +5,7 @@
 use std::time::{Duration, SystemTime};
 
 use super::{CpuCost, RunResult, member};
+use crate::run::SUCCEEDED_ALL;
 
 const OVERLAP_NOTE: &str = "some merged runs overlap in time, by the clocks of their machines, so their rates add up. \
                             The settings shown are those of the first run";
@@ -27,9 +28,34 @@ impl RunResult {
                 false => end_second - early.as_secs_f64(),
             };
             all.add(&next, offset_seconds, early.min(next.duration));
+            if !early.is_zero() && !all.notes.iter().any(|note| note == OVERLAP_NOTE) {
+                all.notes.push(OVERLAP_NOTE.to_owned());
+            }
             end = end.max(next.measured_from() + next.duration);
             end_second = end_second.max(offset_seconds + next.duration.as_secs_f64());
         }
+        Some(all)
+    }
+
+    /// Adds up the runs of generators that have started together. Returns `None` without runs.
+    ///
+    /// All have read the same members. The causes, and the disturbances of the host, are those of the generator with the
+    /// highest p99.
+    pub(crate) fn of_generators(mut runs: Vec<RunResult>) -> Option<RunResult> {
+        let succeeded = |run: &RunResult| run.workload.parameters.get(SUCCEEDED_ALL)?.parse().ok();
+        let succeeded = super::sum(runs.iter().filter_map(succeeded));
+        // Only the first generator compacts.
+        let mut parameters = runs.first()?.workload.parameters.clone();
+        parameters.insert(SUCCEEDED_ALL.to_owned(), succeeded.to_string());
+        runs.sort_by_cached_key(|run| run.latency().quantile_ns(0.99));
+        let slowest = runs.pop()?;
+        let mut all = slowest.clone();
+        for next in &runs {
+            all.add(next, 0.0, all.duration.min(next.duration));
+        }
+        (all.tail, all.host, all.stages) = (slowest.tail, slowest.host, slowest.stages);
+        all.notes = crate::report::pairs::distinct(all.notes);
+        all.workload.parameters = parameters;
         Some(all)
     }
 
@@ -85,9 +111,9 @@ impl RunResult {
         self.steady = both.map(|(own, next)| own.plus(next));
         self.steps.extend(next.steps.iter().cloned());
         self.notes.extend(next.notes.iter().cloned());
-        if !overlap.is_zero() && !self.notes.iter().any(|note| note == OVERLAP_NOTE) {
-            self.notes.push(OVERLAP_NOTE.to_owned());
-        }
+        // The percentiles of both runs together have other requests.
+        self.stages.clear();
+        self.generators.extend(next.generators.iter().cloned());
         if self.partial.is_none() {
             self.partial.clone_from(&next.partial);
         }

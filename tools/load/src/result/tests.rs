@@ -42,6 +42,8 @@ fn run() -> RunResult {
         }],
         generator: CpuCost::default(),
         members: Vec::new(),
+        stages: Vec::new(),
+        generators: Vec::new(),
         p99_max_ns: Some(5),
         steps: vec![RampStep {
             offered_per_second: 1_000.0,

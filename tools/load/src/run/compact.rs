@@ -67,22 +67,27 @@ pub(crate) fn compact_regularly(
 
 /// Fails if the run should compact, but cannot. Discards no history.
 pub(super) fn check(spec: &RunSpec, found: &Survey) -> Result<(), RunError> {
-    if spec.compact_every.is_none() {
-        return Ok(());
+    match spec.compact_every {
+        Some(_) => check_compaction(spec, found, "--compact-every"),
+        None => Ok(()),
     }
+}
+
+/// Fails if compactions would not free the history of the run's keys. `flag` has asked for them.
+pub(crate) fn check_compaction(spec: &RunSpec, found: &Survey, flag: &str) -> Result<(), RunError> {
     let member = &found.up[0];
     let shard = compact(&member.endpoint, &spec.access, 0)
         .and_then(|()| member.prefix_shard(&spec.access, &spec.workload.keys.prefix, PATIENCE));
     Err(RunError::Preparation(match shard {
         Ok(None) => return Ok(()),
         Ok(Some(shard)) => format!(
-            "--compact-every compacts the root shard, but --prefix lies in shard {}; \
+            "{flag} compacts the root shard, but the prefix lies in shard {}; \
              start the members with --auto-compaction-retention instead",
             shard.id
         ),
-        Err(error) => format!(
-            "cannot compact: {error}; use a user with the role root, or omit --compact-every"
-        ),
+        Err(error) => {
+            format!("cannot compact: {error}; use a user with the role root, or omit {flag}")
+        }
     }))
 }
 
@@ -135,11 +140,24 @@ pub(super) fn during(
     );
 }
 
+/// Discards all history, and waits until its space is free.
+pub(crate) fn compact_all(endpoint: &Endpoint, access: &Access) -> Result<(), CallError> {
+    let status: StatusResponse = access.call(endpoint, Method::Status, &(), PATIENCE)?;
+    let revision = status.header.unwrap_or_default().revision;
+    request(endpoint, access, revision, true)
+}
+
 fn compact(endpoint: &Endpoint, access: &Access, revision: i64) -> Result<(), CallError> {
-    let request = CompactionRequest {
-        revision,
-        physical: false,
-    };
+    request(endpoint, access, revision, false)
+}
+
+fn request(
+    endpoint: &Endpoint,
+    access: &Access,
+    revision: i64,
+    physical: bool,
+) -> Result<(), CallError> {
+    let request = CompactionRequest { revision, physical };
     match access.call(endpoint, Method::Compact, &request, PATIENCE) {
         // The cluster may also compact by itself.
         Err(CallError::Refused { message, .. }) if message.contains("has been compacted") => Ok(()),

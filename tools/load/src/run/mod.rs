@@ -10,12 +10,13 @@ mod observe;
 mod ramp;
 mod record;
 mod recordings;
+mod share;
 mod spread;
 mod successes;
 mod target;
 mod worker;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::sync::Arc;
@@ -24,8 +25,11 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime};
 
+use kontiki_stalls::Span;
+use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use crate::generators::Generators;
 use crate::history::RecordWriter;
 use crate::measure::{Collector, Evidence, Watched};
 use crate::output::note;
@@ -45,8 +49,9 @@ use worker::{Ending, Plan, Worker, WorkerEvent};
 
 pub(crate) use calls::WRONG_ANSWER;
 pub use compact::Compactions;
-pub(crate) use compact::compact_regularly;
+pub(crate) use compact::{check_compaction, compact_all, compact_regularly};
 pub use ramp::ramp;
+pub(crate) use ramp::search;
 pub use record::{RecordClock, RecordSpec};
 pub(crate) use successes::whole_ns;
 pub use successes::{Gap, SuccessCounter};
@@ -66,11 +71,13 @@ const SILENCE_MAX: Duration = Duration::from_secs(3);
 /// Limit up to which a load of deletions raises its number of keys, so that a high rate cannot exhaust the quota.
 const KEYS_TO_DELETE_MAX: u64 = 1_000_000;
 
-/// Plan of a run.
-#[derive(Clone, Debug)]
+/// Plan of a run. Generators on other hosts get it as JSON, with endpoints and secrets beside it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RunSpec {
     pub label: String,
+    #[serde(skip)]
     pub endpoints: Vec<Endpoint>,
+    #[serde(skip)]
     pub access: Access,
     /// Whether the cluster is named on stderr before the first write.
     pub announces: bool,
@@ -103,11 +110,18 @@ pub struct RunSpec {
     pub server_pids: Vec<u32>,
     /// Interval of compactions during the load.
     pub compact_every: Option<Duration>,
+    #[serde(skip)]
     pub record: Option<RecordSpec>,
     /// Counter of every success, read by other threads. Ignored with a record, which has its own clock.
+    #[serde(skip)]
     pub successes: Option<Arc<SuccessCounter>>,
     /// Whether each second prints a line on stderr.
     pub progress: bool,
+    /// Generators that make the load instead of this process.
+    #[serde(skip)]
+    pub generators: Option<Arc<Generators>>,
+    /// Number of this generator, and of all that share the load.
+    pub place: (usize, usize),
 }
 
 impl RunSpec {
@@ -138,6 +152,8 @@ impl RunSpec {
             record: None,
             successes: None,
             progress: false,
+            generators: None,
+            place: (0, 1),
         }
     }
 
@@ -208,7 +224,10 @@ pub enum RunError {
 
 /// Runs the load. `stop` ends it early, with a partial result. Only a load that could not begin is an error.
 pub fn run(spec: &RunSpec, stop: &Arc<AtomicBool>) -> Result<RunResult, RunError> {
-    run_told(spec, stop, || {})
+    match &spec.generators {
+        Some(generators) => generators.run(spec, stop),
+        None => run_told(spec, stop, || {}),
+    }
 }
 
 /// Run on a thread of its own.
@@ -265,7 +284,7 @@ fn survey(spec: &RunSpec, stop: &AtomicBool) -> Result<Survey, RunError> {
 }
 
 /// Runs the load, and calls `loading` when it begins.
-fn run_told(
+pub(crate) fn run_told(
     spec: &RunSpec,
     stop: &Arc<AtomicBool>,
     loading: impl FnOnce(),
@@ -315,8 +334,10 @@ fn run_told(
         requests: OpResult::new("requests"),
         readings: Vec::new(),
         settings: BTreeMap::new(),
+        defaults: BTreeSet::new(),
+        syncs: None,
     }));
-    result.workload = describe(&plan);
+    result.workload = describe(spec, plan.connections, plan.worker_count);
     let mut evidence = Evidence::default();
     compact::during(spec, &found, &mut result, |result| {
         let measure = |result: &mut RunResult| workers.measure(&plan, stop, &mut watched, result);
@@ -340,6 +361,9 @@ fn run_told(
     if spec.reports_members {
         (evidence.shard, evidence.has_serializable_reads) = (shard, spec.workload.serializable);
         result.tail = Some(evidence.tail(&result.operations));
+        let begin_us = (evidence.from_ns / 1_000).cast_signed();
+        let end_us = begin_us + result.duration.as_micros() as i64;
+        evidence.add_stages(Span { begin_us, end_us }, &mut result);
     }
     let local_members = found.local_cpu(&result);
     watched.finish(&mut result, local_members);
@@ -694,8 +718,8 @@ impl Coordinator<'_> {
     }
 }
 
-fn describe(plan: &Plan) -> Workload {
-    let (spec, workload) = (&plan.spec, &plan.spec.workload);
+fn describe(spec: &RunSpec, connections: usize, thread_count: usize) -> Workload {
+    let workload = &spec.workload;
     let shape = match spec.shape {
         Shape::Closed { in_flight } => format!("{in_flight} in flight"),
         Shape::Open { rate, poisson, .. } => {
@@ -703,7 +727,7 @@ fn describe(plan: &Plan) -> Workload {
             format!("{rate:.0}/s at {intervals} intervals")
         }
     };
-    let (connections, values) = (plan.connections, workload.values);
+    let values = workload.values;
     let to = match spec.leader_only {
         true => "the leader",
         false => "all endpoints",
@@ -711,7 +735,7 @@ fn describe(plan: &Plan) -> Workload {
     let mut facts = Facts::default();
     facts.add("shape", &shape);
     facts.add("connections", connections);
-    facts.add("threads of the generator", plan.worker_count);
+    facts.add("threads of the generator", thread_count);
     if spec.spins {
         facts.add("generator spins", true);
     }

@@ -2,7 +2,7 @@
 //!
 //! Each member has a thread, so that a member without a response delays neither the load nor the other reads.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::Duration;
 
@@ -67,7 +67,7 @@ pub(super) fn during(
         {
             let observed = thread.join().expect("reading metrics does not panic");
             member.readings = observed.readings;
-            member.settings = observed.settings;
+            (member.settings, member.defaults) = (observed.settings, observed.defaults);
             if observed.has_restarted {
                 result
                     .notes
@@ -100,6 +100,7 @@ pub(super) fn during(
 struct Observed {
     readings: Vec<Reading>,
     settings: BTreeMap<String, String>,
+    defaults: BTreeSet<String>,
     has_changed_role: bool,
     has_restarted: bool,
     /// Whether the endpoint has led to several members, so that the member of a request is unknown.
@@ -133,7 +134,10 @@ fn observe(member: &Reached, plan: &Plan, begin_ns: u64, end: &Receiver<()>) -> 
                 let current = (plan.now_ns().saturating_sub(begin_ns) as f64 / 1e9, page);
                 match &previous {
                     Some(previous) => observed.compare(&member.name, begin_ns, previous, &current),
-                    None => observed.settings = current.1.settings(),
+                    None => {
+                        observed.settings = current.1.settings();
+                        observed.defaults = current.1.defaults();
+                    }
                 }
                 if let Some(("kontiki", _)) = current.1.program() {
                     observed.recordings.update(plan, member, has_ended);

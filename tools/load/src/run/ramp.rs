@@ -13,18 +13,49 @@ use crate::workload::Kind;
 
 /// Searches for the highest rate that holds. Returns the result of the best step, with all steps.
 pub fn ramp(spec: &RunSpec, ramp: RampSpec, stop: &Arc<AtomicBool>) -> Result<RunResult, RunError> {
+    let mut is_first = true;
+    search(ramp, spec.progress, stop, |rate| {
+        let step = spec.step(rate, std::mem::take(&mut is_first));
+        Ok(Some((run(&step, stop)?, step)))
+    })
+}
+
+/// Does the same with runs that `measure` plans and makes. It ends the search by returning `None`.
+pub(crate) fn search(
+    ramp: RampSpec,
+    shows_progress: bool,
+    stop: &AtomicBool,
+    mut measure: impl FnMut(f64) -> Result<Option<(RunResult, RunSpec)>, RunError>,
+) -> Result<RunResult, RunError> {
     let mut search = Ramp::new(ramp);
     let mut steps = Vec::new();
     let mut best: Option<RunResult> = None;
-    let mut last = None;
+    let (mut last, mut failure) = (None, None);
     while let Some(rate) = search.next_rate() {
-        let result = run(&spec.step(rate, steps.is_empty()), stop)?;
+        let (result, spec) = match measure(rate) {
+            Ok(Some(measured)) => measured,
+            Ok(None) => break,
+            Err(error) if steps.is_empty() => return Err(error),
+            Err(error) => {
+                failure = Some(format!("{rate:.0}/s was not measured: {error}"));
+                break;
+            }
+        };
+        // Such a step says nothing about the servers.
+        if result.generators.iter().any(|it| it.fault.is_some()) {
+            failure = result
+                .partial
+                .as_ref()
+                .map(|why| format!("at {rate:.0}/s, {why}"));
+            last = Some(result);
+            break;
+        }
         let (count, latency) = step_figures(&result.operations);
         let p99 = Duration::from_nanos(latency.quantile_ns(0.99));
         let achieved = result.per_second(count);
         let in_time = achieved * tail_factor(&result, spec.duration, ramp.p99_max);
         let held = search.tried(rate, in_time, p99, result.errors());
-        if spec.progress {
+        if shows_progress {
             let sign = if held { "holds" } else { "does not hold" };
             let left = search.steps_left().map_or_else(String::new, |steps| {
                 let time = time_left((spec.warm_up + spec.duration) * steps);
@@ -51,6 +82,7 @@ pub fn ramp(spec: &RunSpec, ramp: RampSpec, stop: &Arc<AtomicBool>) -> Result<Ru
     }
     let mut result = match (best, last) {
         (Some(best), _) => best,
+        (None, Some(last)) if steps.is_empty() => last,
         (None, Some(mut last)) => {
             last.notes.push("no rate held".into());
             last.end_early("no rate held");
@@ -60,6 +92,9 @@ pub fn ramp(spec: &RunSpec, ramp: RampSpec, stop: &Arc<AtomicBool>) -> Result<Ru
     };
     if stop.load(Ordering::Relaxed) {
         result.end_early("interrupted");
+    }
+    if let Some(why) = failure {
+        result.end_early(why);
     }
     result.workload.summary = format!(
         "{}; the highest rate with a p99 below {:?}",

@@ -1,5 +1,6 @@
 //! Search for the servers behind the endpoints, before anything is written.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
@@ -152,8 +153,25 @@ impl Survey {
         Ok(survey)
     }
 
+    /// Keeps one endpoint for each voter. Fails unless there is one for each.
+    pub(crate) fn keep_voters(&mut self) -> Result<(), String> {
+        let voters = || self.listed.iter().filter(|member| !member.is_learner);
+        let mut missing = BTreeSet::from_iter(voters().map(|member| member.id));
+        self.up.retain(|member| missing.remove(&member.id()));
+        match voters().find(|member| missing.contains(&member.id)) {
+            Some(member) => Err(format!(
+                "member {:?} is not among the endpoints; name every voter in --endpoints, or in the inventory",
+                member.name
+            )),
+            None if self.up.is_empty() => {
+                Err("the cluster does not list its members; check --user".into())
+            }
+            None => Ok(()),
+        }
+    }
+
     /// Returns an endpoint whose status comes from outside the cluster that it lists.
-    pub(super) fn relay(&self) -> Option<&Endpoint> {
+    pub(crate) fn relay(&self) -> Option<&Endpoint> {
         let is_listed =
             |id| self.listed.is_empty() || self.listed.iter().any(|member| member.id == id);
         let relay = self.up.iter().find(|reached| !is_listed(reached.id()))?;

@@ -306,7 +306,11 @@ impl Worker {
         let schedule = match self.plan.spec.shape {
             Shape::Closed { .. } => None,
             Shape::Open { rate, poisson, .. } => {
-                let (worker, worker_count) = (self.number as u64, self.plan.worker_count as u64);
+                // The threads of all generators start operations in turn.
+                let (generator, count) = self.plan.spec.place;
+                let worker = (self.number * count + generator) as u64;
+                let (worker_count, rate) =
+                    ((self.plan.worker_count * count) as u64, rate * count as f64);
                 Some(Schedule::new(rate, poisson, worker, worker_count, begin_ns))
             }
         };

@@ -6,6 +6,8 @@
 
 mod ramp;
 
+use serde::{Deserialize, Serialize};
+
 pub use ramp::{Ramp, RampSpec};
 
 /// Highest rate. Starts are further apart than the precision of a float that counts hours in nanoseconds.
@@ -14,7 +16,7 @@ pub const RATE_MAX: f64 = 1e8;
 pub const OPEN_IN_FLIGHT_MAX: usize = 10_000;
 
 /// Shape of a load.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Shape {
     /// Fixed number of operations in flight, over all threads.
     Closed { in_flight: usize },

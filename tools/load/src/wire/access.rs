@@ -8,11 +8,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kontiki_client::tls::access::{ClientAccess, Login};
+use kontiki_client::tls::{ClientFiles, TlsError};
 use kontiki_client::{Client, ClientError, NEVER, Settings, addresses};
 use prost::Message;
 use rustls::ClientConfig;
 
-use super::{Endpoint, MESSAGE_BYTES_MAX, Method, Metrics};
+use super::{Endpoint, HTTP2, MESSAGE_BYTES_MAX, Method, Metrics};
 
 /// Time limits of the metrics, which are read each second, and of larger pages.
 const METRICS_TIME_MAX: Duration = Duration::from_secs(3);
@@ -22,7 +23,9 @@ const PAGE_TIME_MAX: Duration = Duration::from_secs(20);
 #[derive(Clone, Default)]
 pub struct Access {
     pub tls: Option<Arc<ClientConfig>>,
-    login: Option<Login>,
+    /// Source of `tls`, if it was loaded from files.
+    pub(crate) files: Option<Box<ClientFiles>>,
+    pub(crate) login: Option<Login>,
     /// Empty if the cluster has no authentication.
     token: Arc<Mutex<Option<String>>>,
 }
@@ -43,9 +46,22 @@ impl Access {
     pub fn new(tls: Option<Arc<ClientConfig>>, login: Option<Login>) -> Access {
         Access {
             tls,
+            files: None,
             login,
             token: Arc::default(),
         }
+    }
+
+    /// Reads the files for TLS, if there are any.
+    pub(crate) fn load(
+        files: Option<ClientFiles>,
+        login: Option<Login>,
+    ) -> Result<Access, TlsError> {
+        let tls = files.as_ref().map(|files| files.load(HTTP2)).transpose()?;
+        Ok(Access {
+            files: files.map(Box::new),
+            ..Access::new(tls, login)
+        })
     }
 
     /// Returns the token of the last login.

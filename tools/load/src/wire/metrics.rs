@@ -1,6 +1,6 @@
 //! Facts about a member in its `/metrics`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_client::metrics::{Metrics, label};
 
@@ -11,6 +11,8 @@ pub(crate) trait MemberFacts {
     fn program(&self) -> Option<(&'static str, &str)>;
     /// Returns the member's flags, and the values in force that its flags do not tell. Of these, etcd shows only a few.
     fn settings(&self) -> BTreeMap<String, String>;
+    /// Returns the names of the settings that have their defaults. Versions before 0.4.0 do not tell.
+    fn defaults(&self) -> BTreeSet<String>;
     /// Returns the first label of a metric's first series.
     fn text(&self, name: &str) -> Option<&str>;
 }
@@ -72,6 +74,17 @@ impl MemberFacts for Metrics {
             .into_iter()
             .filter_map(|(name, value)| Some((name.to_owned(), value?)));
         flags.chain(known).collect()
+    }
+
+    fn defaults(&self) -> BTreeSet<String> {
+        let default = |(labels, _)| {
+            let is_default = label(labels, "default")? == label(labels, "value")?;
+            Some(format!(
+                "--{}",
+                label(labels, "name").filter(|_| is_default)?
+            ))
+        };
+        self.series("kontiki_flag").filter_map(default).collect()
     }
 
     fn text(&self, name: &str) -> Option<&str> {

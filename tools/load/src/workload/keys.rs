@@ -2,12 +2,14 @@
 
 use std::f64::consts::E;
 
+use serde::{Deserialize, Serialize};
+
 /// Default size of a key.
 pub(crate) const KEY_BYTES: usize = 24;
 pub(crate) const PREFIX_DEFAULT: &str = "kontiki-load/";
 
 /// Key space of a run.
-#[derive(Clone, Debug, PartialEq, clap::Args)]
+#[derive(Clone, Debug, PartialEq, clap::Args, Serialize, Deserialize)]
 pub struct KeySpec {
     /// Number of keys.
     #[arg(long = "keys", default_value_t = 100_000)]
@@ -36,7 +38,7 @@ impl KeySpec {
 }
 
 /// Order in which keys are used.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub enum KeyOrder {
     /// Ascending, again and again.
     Sequential,
@@ -68,7 +70,7 @@ fn key_order(text: &str) -> Result<KeyOrder, String> {
 }
 
 /// Sizes of values, in bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ValueSpec {
     pub size_min: usize,
     /// Every size up to this one is equally likely.

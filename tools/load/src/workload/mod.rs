@@ -12,6 +12,8 @@ mod revisions;
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 pub use keys::{KeyOrder, KeySpec, ValueSpec};
 
 pub(crate) use keys::{KEY_BYTES, PREFIX_DEFAULT, STAMP_BYTES, stamped_start_ns};
@@ -19,7 +21,7 @@ pub(crate) use requests::{Effect, RequestGenerator, RequestInfo};
 pub(crate) use revisions::Revisions;
 
 /// Kind of operation. Each is counted on its own.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Kind {
     /// Put of one key.
     Put,
@@ -88,7 +90,7 @@ pub const KUBE_MIX: [(Kind, u32); 4] = [
     (Kind::Renew, 15),
 ];
 
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct WorkloadSpec {
     /// Kinds of operations with their weights; never empty.
     pub mix: Vec<(Kind, u32)>,

@@ -2,6 +2,7 @@
 //!
 //! Names from the cluster reach a shell only as variables or quoted words.
 
+use std::collections::BTreeMap;
 use std::process::Command;
 use std::time::Duration;
 
@@ -10,9 +11,7 @@ use crate::failover::Fault;
 use crate::flags::Failure;
 use crate::report::runs::command as quoted;
 use crate::run::Reached;
-
-/// Placed after the user's options, because ssh takes the first value of each.
-const SSH_OPTIONS: &str = "-T -oBatchMode=yes -oConnectTimeout=15 -oServerAliveInterval=15";
+use crate::ssh;
 
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Running cluster")]
@@ -42,6 +41,9 @@ pub(in crate::failover) struct FaultFlags {
         conflicts_with = "ssh"
     )]
     heal_command: Option<String>,
+    /// Destinations for ssh by member name, from an inventory.
+    #[arg(skip)]
+    pub(in crate::failover) destinations: BTreeMap<String, String>,
 }
 
 impl FaultFlags {
@@ -114,21 +116,17 @@ impl FaultFlags {
     }
 
     fn start(&self, member: &Reached, arguments: &[String]) -> Result<Guard, Failure> {
-        let (mut command, host) = (Command::new("sh"), member.endpoint.host());
-        match &self.ssh {
-            None => command.args(arguments),
+        let host = member.endpoint.host();
+        let mut command = match &self.ssh {
+            None => {
+                let mut command = Command::new("sh");
+                command.args(arguments);
+                command
+            }
             Some(ssh) => {
-                let remote = for_any_shell(&format!(
-                    "exec $([ $(id -u) = 0 ] || echo sudo -n) sh {}",
-                    quoted(arguments)
-                ));
-                command.args([
-                    "-c",
-                    &format!("{ssh} {SSH_OPTIONS} -- \"$@\""),
-                    "ssh",
-                    host,
-                    &remote,
-                ])
+                let destination = self.destinations.get(&member.name).map_or(host, |it| it);
+                let script = format!("{} sh {}", ssh::AS_ROOT, quoted(arguments));
+                ssh::command(ssh, destination, &script)
             }
         };
         command
@@ -140,17 +138,4 @@ impl FaultFlags {
             format!("the fault of member {:?}", member.name),
         )
     }
-}
-
-/// Returns a command that runs `script` with sh. It has no quote, `!` or line break of the script, which a login shell such
-/// as tcsh would read otherwise.
-fn for_any_shell(script: &str) -> String {
-    let escaped = script.bytes().map(|byte| match byte {
-        b'a'..=b'z' | b'A'..=b'Z' | b' ' => char::from(byte).to_string(),
-        _ => format!("\\{byte:03o}"),
-    });
-    format!(
-        r#"sh -c 'eval "$(printf "{}")"'"#,
-        String::from_iter(escaped)
-    )
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::flags::Failure;
 
 /// Running shell. Dropping it undoes the change, and waits for that.
-pub(in crate::failover) struct Guard {
+pub(crate) struct Guard {
     shell: Child,
     output: BufReader<ChildStdout>,
     /// Name of the change in errors.
@@ -63,7 +63,7 @@ impl Guard {
     }
 
     /// Undoes the change.
-    pub(in crate::failover) fn end(mut self) -> Result<(), Failure> {
+    pub(crate) fn end(mut self) -> Result<(), Failure> {
         // `wait` closes the input.
         match self.shell.wait()?.success() {
             true => Ok(()),

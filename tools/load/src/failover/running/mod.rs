@@ -22,14 +22,14 @@ use super::{Failovers, Fault, Spec, sweep};
 use crate::cluster::{self, ClusterError, ClusterStatus, MemberStatus};
 use crate::connect::ConnectFlags;
 use crate::experiment::{Found as _, Outcome};
-use crate::flags::Failure;
+use crate::flags::{Failure, confirm};
 use crate::output::note;
 use crate::report::number::counted;
 use crate::run::{Reached, Survey};
 use crate::wire::{Access, Method};
 use crate::workload::messages;
 
-pub(super) use guard::Guard;
+pub(crate) use guard::Guard;
 pub use restore::Restore;
 
 const CALL_TIME_MAX: Duration = Duration::from_secs(5);
@@ -128,7 +128,7 @@ impl<'a> Running<'a> {
             self.set_policy(self.leader()?, old, true)
                 .map_err(|error| format!("cannot set timeouts: {error}; {remedy}"))?;
         }
-        let guard = Restore::keys(&self.spec.running.connect, self.run_id)?;
+        let guard = Restore::keys(&self.spec.running.connect, &self.prefix())?;
         let mut target = self.survey.target.clone();
         target.add("running cluster", self.survey.to_string());
         Outcome::of(self.spec, target, |found| {
@@ -144,7 +144,7 @@ impl<'a> Running<'a> {
     }
 
     pub(super) fn prefix(&self) -> String {
-        prefix(self.run_id)
+        format!("{}run-{:08x}/", super::PREFIX, self.run_id)
     }
 
     pub(super) fn members(&self) -> Vec<Probed> {
@@ -218,7 +218,9 @@ impl<'a> Running<'a> {
         };
         let cells = settings.len() + usize::from(spec.present.is_some());
         let count = u64::from(spec.trials()) * cells.max(1) as u64;
-        note(format_args!("Target: {}", self.survey));
+        if spec.running.faults.destinations.is_empty() {
+            note(format_args!("Target: {}", self.survey));
+        }
         note(format_args!(
             "This causes {} of {}. Clients of the cluster will see delays and errors.",
             counted(count, "fault"),
@@ -240,21 +242,8 @@ impl<'a> Running<'a> {
                 timeouts::command(old)
             ));
         }
-        if spec.running.yes {
-            return Ok(());
-        }
-        note("Continue? [y/N]");
-        let mut line = String::new();
-        std::io::stdin().read_line(&mut line)?;
-        match line.trim().to_ascii_lowercase().as_str() {
-            "y" | "yes" => Ok(()),
-            _ => Err("nothing was changed; confirm with y, or give --yes".into()),
-        }
+        confirm(spec.running.yes)
     }
-}
-
-fn prefix(run_id: u32) -> String {
-    format!("{}run-{run_id:08x}/", super::PREFIX)
 }
 
 /// Keeps one endpoint for each voter. Fails unless all voters respond, and can do without one of them.
@@ -262,22 +251,14 @@ fn keep_voters(survey: &mut Survey) -> Result<(), Failure> {
     if let Some(why) = survey.down.first() {
         return Err(format!("{why}; faults need a cluster in which all members serve").into());
     }
-    let voters = || survey.listed.iter().filter(|member| !member.is_learner);
-    let mut missing = BTreeSet::from_iter(voters().map(|member| member.id));
-    if missing.len() < VOTERS_MIN {
-        return Err(format!(
-            "the cluster lists {}; a failover needs {VOTERS_MIN}",
-            counted(missing.len() as u64, "voter")
-        )
-        .into());
+    let count = survey
+        .listed
+        .iter()
+        .filter(|member| !member.is_learner)
+        .count();
+    if count < VOTERS_MIN {
+        let voters = counted(count as u64, "voter");
+        return Err(format!("the cluster lists {voters}; a failover needs {VOTERS_MIN}").into());
     }
-    survey.up.retain(|member| missing.remove(&member.id()));
-    match voters().find(|member| missing.contains(&member.id)) {
-        Some(member) => Err(format!(
-            "member {:?} is not among the endpoints; name every voter in --endpoints",
-            member.name
-        )
-        .into()),
-        None => Ok(()),
-    }
+    Ok(survey.keep_voters()?)
 }

@@ -9,19 +9,20 @@ use std::time::{Duration, Instant};
 use kontiki_harness::messages::DeleteRangeRequest;
 use kontiki_harness::messages::pb::kontiki::{SetTimeoutsRequest, TimeoutPolicy, TimeoutsResponse};
 
-use super::{CALL_TIME_MAX, Guard, POLL_INTERVAL, prefix, timeouts};
+use super::{CALL_TIME_MAX, Guard, POLL_INTERVAL, timeouts};
 use crate::cluster::AGREE_TIME_MAX;
 use crate::connect::ConnectFlags;
 use crate::flags::Failure;
 use crate::wire::{Access, Endpoint, Method};
+use crate::workload::PREFIX_DEFAULT;
 use crate::workload::messages::prefix_end;
 
 /// Command line of `kontiki-load after-failover`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Restore {
-    /// Run whose keys are deleted.
-    #[arg(long)]
-    run_id: Option<u32>,
+    /// Prefix of the keys that are deleted.
+    #[arg(long, value_parser = own_prefix)]
+    prefix: Option<String>,
     /// Policy of the trials, and the policy before them.
     #[arg(long, num_args = 2, value_parser = policy)]
     policies: Vec<TimeoutPolicy>,
@@ -31,12 +32,9 @@ pub struct Restore {
 
 impl Restore {
     /// Returns a guard that deletes the keys of a run at its end.
-    pub(super) fn keys(connect: &ConnectFlags, run_id: u32) -> Result<Guard, Failure> {
-        arm(
-            connect,
-            &format!("--run-id {run_id}"),
-            format!("the puts below {}", prefix(run_id)),
-        )
+    pub(crate) fn keys(connect: &ConnectFlags, prefix: &str) -> Result<Guard, Failure> {
+        let flags = format!("--prefix {}", own_prefix(prefix)?);
+        arm(connect, &flags, format!("the puts below {prefix}"))
     }
 
     /// Returns a guard that sets the `old` policy at its end, if the cluster then has the `tried` policy.
@@ -75,8 +73,7 @@ impl Restore {
                 Ok(())
             })?;
         }
-        self.run_id
-            .map_or(Ok(()), |id| delete_keys(&endpoints, &access, prefix(id)))
+        (self.prefix.clone()).map_or(Ok(()), |prefix| delete_keys(&endpoints, &access, prefix))
     }
 }
 
@@ -92,6 +89,18 @@ fn arm(connect: &ConnectFlags, flags: &str, what: String) -> Result<Guard, Failu
     let mut guard = Guard::start(&mut command, what)?;
     guard.begin()?;
     Ok(guard)
+}
+
+/// Accepts only the prefix of one run, which ends with its random number.
+fn own_prefix(text: &str) -> Result<String, &'static str> {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-/".contains(&byte);
+    let number = text
+        .strip_prefix(PREFIX_DEFAULT)
+        .and_then(|rest| rest.strip_suffix('/')?.rsplit_once('-'));
+    match number.is_some_and(|(_, digits)| digits.len() == 8) && text.bytes().all(is_plain) {
+        true => Ok(text.to_owned()),
+        false => Err("expected the prefix of a run"),
+    }
 }
 
 fn policy(text: &str) -> Result<TimeoutPolicy, &'static str> {

@@ -68,7 +68,7 @@ impl HeatMap {
 }
 
 /// Chooses a colour: logarithmic if the values span more than one decade, else linear.
-fn shade(value: f64, low: f64, high: f64) -> u8 {
+pub(super) fn shade(value: f64, low: f64, high: f64) -> u8 {
     let share = if low > 0.0 && high / low > 10.0 {
         (value / low).log(high / low)
     } else {

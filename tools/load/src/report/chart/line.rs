@@ -5,7 +5,7 @@
 
 use super::axis::Ruler;
 use super::canvas::{plot, series};
-use super::{Axis, SERIES_COLOURS};
+use super::{Axis, GREY, SERIES_COLOURS};
 
 /// Points of a line up to which each one is marked.
 const MARKED_POINTS_MAX: usize = 8;
@@ -50,7 +50,7 @@ impl Line {
     pub fn mark(name: String, ends: [(f64, f64); 2]) -> Line {
         Line {
             name,
-            colour: SERIES_COLOURS - 1,
+            colour: GREY,
             stroke: Stroke::Mark,
             points: ends.to_vec(),
         }

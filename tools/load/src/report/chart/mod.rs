@@ -6,6 +6,7 @@
 mod axis;
 mod bars;
 mod canvas;
+mod density;
 mod heat;
 mod line;
 mod ratio;
@@ -13,6 +14,7 @@ mod strip;
 
 pub use axis::{Axis, Scale};
 pub use bars::{Bar, BarChart};
+pub use density::{DensityCell, DensityMap};
 pub use heat::{HeatCell, HeatMap};
 pub use line::{Line, LineChart, Stroke};
 pub use ratio::{RatioChart, RatioRow};
@@ -23,7 +25,9 @@ use super::markup::Element;
 use super::number::lacks_samples;
 
 /// Colours of series before they repeat.
-pub const SERIES_COLOURS: usize = 8;
+pub const SERIES_COLOURS: usize = 16;
+/// The colour that stands for no series of its own.
+pub const GREY: usize = 7;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Chart {
@@ -37,6 +41,8 @@ pub enum Chart {
     Strips(StripChart),
     /// A grid of values: a sweep over two settings.
     Heat(HeatMap),
+    /// Numbers of operations by time and latency.
+    Density(DensityMap),
 }
 
 impl Chart {
@@ -47,6 +53,7 @@ impl Chart {
             Chart::Ratios(chart) => &chart.title,
             Chart::Strips(chart) => &chart.title,
             Chart::Heat(chart) => &chart.title,
+            Chart::Density(chart) => &chart.title,
         }
     }
 
@@ -63,6 +70,7 @@ impl Chart {
             Chart::Ratios(chart) => (chart.draw(), Vec::new()),
             Chart::Strips(chart) => (chart.draw(), Vec::new()),
             Chart::Heat(chart) => (chart.draw(), Vec::new()),
+            Chart::Density(chart) => (chart.draw(), Vec::new()),
         };
         let width = match self {
             Chart::Line(_) if has_neighbour => "half",
@@ -73,6 +81,7 @@ impl Chart {
             Chart::Strips(chart) => chart.has_marks().then(|| MARK_NOTE.to_owned()),
             Chart::Heat(chart) => chart.has_marks().then(|| MARK_NOTE.to_owned()),
             Chart::Ratios(_) => Some(ratio::COLOURS_NOTE.to_owned()),
+            Chart::Density(_) => Some(density::SHADES_NOTE.to_owned()),
             Chart::Bars(_) => None,
         };
         let figure = Element::new("figure")

@@ -228,7 +228,7 @@ fn charts(name: &str, scale: Scale, values: &[f64]) -> [Chart; 5] {
             y: axis(),
             lines: vec![Line {
                 name: name(),
-                colour: 9,
+                colour: SERIES_COLOURS + 1,
                 stroke: Stroke::Solid,
                 points,
             }],

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use kontiki_stalls::Cause;
 
 use super::{Run, Shown, curves};
-use crate::report::chart::{Axis, Line, LineChart, SERIES_COLOURS, Scale, Stroke};
+use crate::report::chart::{Axis, GREY, Line, LineChart, SERIES_COLOURS, Scale, Stroke};
 use crate::report::number::{listed, time};
 use crate::report::pairs::distinct;
 use crate::report::{Block, Chart, Unit};
@@ -19,8 +19,6 @@ const SHARES_MAX: usize = 4;
 const SPIKE_ROWS_MAX: usize = 10;
 /// Runs with a chart: those with the highest spikes.
 const CHARTS_MAX: usize = 4;
-/// Colour of the median, and of the causes for which no other colour is left.
-const GREY: usize = SERIES_COLOURS - 1;
 
 /// Says what the slowest requests have waited for, and what to do. Says nothing without a known cause or a spike.
 pub(super) fn advice(shown: &Shown<'_>) -> Option<Block> {
@@ -152,19 +150,25 @@ pub(super) fn spikes(shown: &Shown<'_>) -> Vec<Block> {
 }
 
 fn chart(shown: &Shown<'_>, run: &Run<'_>, tail: &Tail, causes: &[&str]) -> Block {
-    let dots = causes.iter().enumerate().filter_map(|(colour, text)| {
-        let own = tail
-            .spikes
-            .iter()
-            .filter(|spike| spike.reason.text == *text);
-        let points = Vec::from_iter(own.map(|spike| (spike.at_seconds, spike.latency_ns as f64)));
-        (!points.is_empty()).then(|| Line {
-            name: (*text).to_owned(),
-            colour: colour.min(GREY),
-            stroke: Stroke::Dots,
-            points,
-        })
-    });
+    // Grey is for the median, and for causes beyond all other colours.
+    let colours = (0..SERIES_COLOURS).filter(|colour| *colour != GREY);
+    let dots = colours
+        .chain(std::iter::repeat(GREY))
+        .zip(causes)
+        .filter_map(|(colour, text)| {
+            let own = tail
+                .spikes
+                .iter()
+                .filter(|spike| spike.reason.text == *text);
+            let points =
+                Vec::from_iter(own.map(|spike| (spike.at_seconds, spike.latency_ns as f64)));
+            (!points.is_empty()).then(|| Line {
+                name: (*text).to_owned(),
+                colour,
+                stroke: Stroke::Dots,
+                points,
+            })
+        });
     let median = slowest_request(run.result).map(|done| Line {
         name: format!("{} p50", done.name),
         colour: GREY,

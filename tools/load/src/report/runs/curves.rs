@@ -4,10 +4,13 @@
 //! each run. Long series are drawn from fewer, longer intervals with added histograms, so no percentile is averaged and
 //! no stall is lost.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{Run, Shown};
-use crate::report::chart::{Axis, Line, LineChart, Scale, Stroke, samples_note};
+use crate::report::chart::{
+    Axis, DensityCell, DensityMap, Line, LineChart, Scale, Stroke, samples_note,
+};
 use crate::report::number::{SAMPLES_ABOVE_MIN, TAIL_SAMPLES_MIN};
 use crate::report::pairs::{Comparison, distinct};
 use crate::report::{Block, Chart, Unit};
@@ -15,6 +18,13 @@ use crate::result::{INTERVALS_MAX, Interval, Latency, OpResult, Packed, Pairing,
 
 /// Limit of points of one time series.
 const POINTS_MAX: usize = 300;
+
+/// Limit of heat maps, of the columns of each, and its rows for each power of two.
+const HEAT_MAPS_MAX: usize = 4;
+const HEAT_COLUMNS_MAX: usize = 60;
+const HEAT_ROWS_PER_DOUBLING: f64 = 4.0;
+/// Limit of runs with a chart of their syncs.
+const SYNC_CHARTS_MAX: usize = 4;
 
 /// Points of a percentile curve between 90 % and 99 %, 99 % and 99.9 %, and so on.
 const POINTS_PER_NINE: f64 = 20.0;
@@ -103,6 +113,57 @@ fn percentile_chart(load: &str, lines: Vec<Line>) -> Block {
     }))
 }
 
+/// Draws the syncs of each member, for the first runs that know them.
+pub(super) fn syncs(shown: &Shown<'_>) -> Vec<Block> {
+    let chart = |run: &Run<'_>| {
+        let members = run.result.members.iter().enumerate();
+        let lines = Vec::from_iter(members.filter_map(|(colour, member)| {
+            Some(Line {
+                name: format!("{} ({})", member.name, member.role),
+                colour,
+                stroke: Stroke::Solid,
+                points: curve(&member.syncs.as_ref()?.unpack()),
+            })
+        }));
+        let title = format!("{}syncs of the log", shown.prefix(run));
+        (!lines.is_empty()).then(|| percentile_chart(&title, lines))
+    };
+    let charts = shown.runs.iter().filter_map(chart);
+    charts.take(SYNC_CHARTS_MAX).collect()
+}
+
+/// Draws the number of operations by time and latency, for the first operations.
+pub(super) fn heat_maps(shown: &Shown<'_>) -> Vec<Block> {
+    let rows = shown.rows(|run| run.operations.iter().filter(|done| !done.series.is_empty()));
+    let map = |(run, done): &(&Run<'_>, &OpResult)| {
+        let columns = shortened(&done.series, run.result.duration, HEAT_COLUMNS_MAX);
+        Block::Chart(Chart::Density(DensityMap {
+            title: format!("{}{}: latency over time", shown.prefix(run), done.name),
+            x: Axis::new("time", Unit::Seconds, Scale::Linear),
+            y: Axis::new("latency", Unit::Nanoseconds, Scale::Log),
+            cells: columns.iter().flat_map(heat_cells).collect(),
+        }))
+    };
+    rows.iter().take(HEAT_MAPS_MAX).map(map).collect()
+}
+
+fn heat_cells(interval: &Interval) -> impl Iterator<Item = DensityCell> + use<> {
+    let mut counts = BTreeMap::<i32, u64>::new();
+    for step in interval.latency.unpack().histogram().iter_recorded() {
+        let row = (step.value_iterated_to().max(1) as f64).log2() * HEAT_ROWS_PER_DOUBLING;
+        let count = counts.entry(row as i32).or_default();
+        *count = count.saturating_add(step.count_at_value());
+    }
+    let begin = f64::from(interval.second);
+    let end = begin + interval.length.as_secs_f64();
+    let ns = |row: i32| (f64::from(row) / HEAT_ROWS_PER_DOUBLING).exp2();
+    counts.into_iter().map(move |(row, count)| DensityCell {
+        x: begin..end,
+        y: ns(row)..ns(row + 1),
+        count,
+    })
+}
+
 pub(super) fn over_time(shown: &Shown<'_>) -> Vec<Block> {
     let mut blocks = Vec::new();
     for (title, drawn) in charts(shown) {
@@ -114,7 +175,7 @@ pub(super) fn over_time(shown: &Shown<'_>) -> Vec<Block> {
         let mut latencies = Vec::new();
         let mut samples = Vec::new();
         for drawn in &drawn {
-            let series = shortened(&drawn.operation.series, drawn.duration);
+            let series = shortened(&drawn.operation.series, drawn.duration, POINTS_MAX);
             samples.extend(
                 series
                     .iter()
@@ -188,7 +249,7 @@ pub(super) fn medians(operation: &OpResult, duration: Duration) -> Vec<(f64, f64
             latency(interval, interval.latency.summary().p50_ns),
         )
     };
-    shortened(&operation.series, duration)
+    shortened(&operation.series, duration, POINTS_MAX)
         .iter()
         .map(point)
         .collect()
@@ -274,8 +335,8 @@ fn latency(interval: &Interval, ns: u64) -> f64 {
     }
 }
 
-/// Merges all seconds of the run, the empty ones included, into at most [`POINTS_MAX`] intervals.
-fn shortened(series: &[Interval], duration: Duration) -> Vec<Interval> {
+/// Merges all seconds of the run, the empty ones included, into at most `count_max` intervals.
+fn shortened(series: &[Interval], duration: Duration, count_max: usize) -> Vec<Interval> {
     let last = series.last().map_or(0, |interval| interval.second);
     let whole = u32::try_from(duration.as_secs()).unwrap_or(u32::MAX);
     // The line of a run with a cut series ends with the series.
@@ -284,7 +345,7 @@ fn shortened(series: &[Interval], duration: Duration) -> Vec<Interval> {
     } else {
         last.saturating_add(1)
     };
-    let stride = seconds.div_ceil(POINTS_MAX as u32).max(1);
+    let stride = seconds.div_ceil(count_max as u32).max(1);
     let mut rest = series;
     let mut shortened = Vec::new();
     for second in (0..seconds).step_by(stride as usize) {
@@ -343,7 +404,11 @@ mod tests {
     #[test]
     fn seconds_without_operations() {
         let check = |seconds: &[(u32, u64)], duration_ms: u64, expected: &[(u32, u64, u64)]| {
-            let drawn = shortened(&series(seconds), Duration::from_millis(duration_ms));
+            let drawn = shortened(
+                &series(seconds),
+                Duration::from_millis(duration_ms),
+                POINTS_MAX,
+            );
             let drawn: Vec<(u32, u64, u64)> = drawn
                 .iter()
                 .map(|interval| {
@@ -375,7 +440,7 @@ mod tests {
             .map(|second| (second, 1_000))
             .collect();
         let duration = Duration::from_secs(INTERVALS_MAX as u64);
-        let drawn = shortened(&series(&all), duration);
+        let drawn = shortened(&series(&all), duration, POINTS_MAX);
         assert!(drawn.len() <= POINTS_MAX);
         let counts = drawn
             .iter()

@@ -6,27 +6,34 @@ use crate::report::{Block, Facts, Table};
 use crate::result::RunResult;
 
 /// Values of each setting, among all members of some runs.
-pub(super) struct Settings<'a>(BTreeMap<&'a str, BTreeSet<&'a str>>);
+/// The second part has the names of those that some member has changed, or may have.
+pub(super) struct Settings<'a>(BTreeMap<&'a str, BTreeSet<&'a str>>, BTreeSet<&'a str>);
 
 impl<'a> Settings<'a> {
     pub(super) fn of(runs: impl IntoIterator<Item = &'a RunResult>) -> Settings<'a> {
-        let mut all = Settings(BTreeMap::new());
+        let mut all = Settings(BTreeMap::new(), BTreeSet::new());
         let members = runs.into_iter().flat_map(|run| &run.members);
-        for (name, value) in members.flat_map(|member| &member.settings) {
-            all.0
-                .entry(name)
-                .or_default()
-                .insert(if value.is_empty() { "unset" } else { value });
+        for member in members {
+            for (name, value) in &member.settings {
+                let values = all.0.entry(name).or_default();
+                values.insert(if value.is_empty() { "unset" } else { value });
+                all.1
+                    .extend((!member.defaults.contains(name)).then_some(name.as_str()));
+            }
         }
         all
     }
 
-    pub(super) fn list(&self) -> Option<Block> {
+    /// Lists the settings that are not defaults.
+    pub(super) fn list(&self) -> Vec<Block> {
         let facts = self
-            .0
-            .keys()
+            .1
+            .iter()
             .map(|name| ((*name).to_owned(), self.shown(name)));
-        (!self.0.is_empty()).then(|| Block::Facts(Facts(facts.collect())))
+        let list = (!self.1.is_empty()).then(|| Block::Facts(Facts(facts.collect())));
+        let note = "All other flags in the metrics have their defaults.";
+        let note = (self.1.len() < self.0.len()).then(|| Block::Text(note.to_owned()));
+        list.into_iter().chain(note).collect()
     }
 
     fn shown(&self, name: &str) -> String {

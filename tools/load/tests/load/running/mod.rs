@@ -3,6 +3,7 @@
 mod access;
 mod causes;
 mod failover;
+mod hosts;
 mod results;
 mod steady;
 mod workloads;

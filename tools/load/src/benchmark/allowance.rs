@@ -1,0 +1,107 @@
+//! What a benchmark may write into a cluster that is in use. Pure. Whatever the metrics do not tell is taken for the worst.
+
+use std::time::Duration;
+
+use crate::wire::{MemberFacts as _, Metrics};
+
+/// The puts take at most this part of the free quota and budget.
+const FREE_DIVISOR: f64 = 10.0;
+/// Bytes of a stored version beside its key and value, with the room for its deletion.
+const VERSION_BYTES: u64 = 160;
+/// Part of the remaining puts that one rate may take, so that the later ones can still narrow the result.
+const STEP_DIVISOR: f64 = 4.0;
+/// Shortest time of one rate, with its warm-up.
+const STEP_TIME_MIN: Duration = Duration::from_millis(1_200);
+
+/// Returns the bytes that the benchmark may add at a member.
+pub(super) fn bytes_max(page: &Metrics) -> Option<u64> {
+    // With shards, each has a series.
+    let free = |limit: &str, used: &str| {
+        let pairs = page.series(limit).zip(page.series(used));
+        pairs.map(|(limit, used)| limit.1 - used.1).reduce(f64::min)
+    };
+    let quota = free(
+        "etcd_server_quota_backend_bytes",
+        "etcd_mvcc_db_total_size_in_bytes",
+    )?;
+    let budget = free("kontiki_memory_budget_bytes", "kontiki_memory_used_bytes");
+    Some((quota.min(budget.unwrap_or(quota)) / FREE_DIVISOR) as u64)
+}
+
+/// Returns an upper bound for the space of one put. Kontiki's allocator rounds up by a quarter, and etcd's pages may be half
+/// empty.
+pub(super) fn put_bytes(program: &str, size_bytes: u64) -> u64 {
+    let quarters = if program == "kontiki" { 5 } else { 8 };
+    size_bytes * quarters / 4 + VERSION_BYTES
+}
+
+/// Returns whether a member keeps a fixed number of revisions; `None` if it does not tell.
+pub(super) fn compacts_by_revision(page: &Metrics) -> Option<bool> {
+    let settings = page.settings();
+    let mode = settings.get("--auto-compaction-mode")?;
+    let retention = settings.get("--auto-compaction-retention")?;
+    Some(mode == "revision" && !retention.trim_matches('0').is_empty())
+}
+
+/// Returns the time for a rate, up to `wanted`; `None` if too few puts are left.
+pub(super) fn step_time(puts_left: u64, rate: f64, wanted: Duration) -> Option<Duration> {
+    let seconds_left = puts_left as f64 / rate;
+    let time = Duration::from_secs_f64((seconds_left / STEP_DIVISOR).min(wanted.as_secs_f64()));
+    let time = time.max(STEP_TIME_MIN.min(wanted));
+    (puts_in(rate, time) <= puts_left).then_some(time)
+}
+
+/// Returns the most puts that start at `rate` within `time`.
+pub(super) fn puts_in(rate: f64, time: Duration) -> u64 {
+    (rate * time.as_secs_f64()).ceil() as u64 + 1
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: the fullest limit counts, and a missing or exceeded one allows nothing.
+    #[test]
+    fn tenth_of_the_free_room() {
+        let check = |page: &str, expected| assert_eq!(bytes_max(&Metrics(page.into())), expected);
+        let quota = "etcd_server_quota_backend_bytes 9000\netcd_mvcc_db_total_size_in_bytes 1000\n";
+        let budget = |used| {
+            format!("{quota}kontiki_memory_budget_bytes 5000\nkontiki_memory_used_bytes {used}\n")
+        };
+        check(quota, Some(800));
+        check(&budget(2_000), Some(300));
+        check(&budget(6_000), Some(0));
+        check("etcd_server_quota_backend_bytes 9000\n", None);
+    }
+
+    /// Goal: only a retention in revisions counts.
+    #[test]
+    fn compaction_modes() {
+        let check = |mode: &str, retention: &str, expected| {
+            let page = format!(
+                "kontiki_flag{{name=\"auto-compaction-mode\",value=\"{mode}\"}} 1\n\
+                 kontiki_flag{{name=\"auto-compaction-retention\",value=\"{retention}\"}} 1\n"
+            );
+            assert_eq!(compacts_by_revision(&Metrics(page)), Some(expected));
+        };
+        check("revision", "1000", true);
+        check("revision", "0", false);
+        check("periodic", "1000", false);
+        assert_eq!(compacts_by_revision(&Metrics(String::new())), None);
+    }
+
+    /// Goal: steps get shorter as the rate grows, and all together stay within the allowance.
+    #[test]
+    fn steps_fit() {
+        let (mut left, mut rate, mut times) = (400_000, 500.0, Vec::new());
+        while let Some(time) = step_time(left, rate, Duration::from_secs(6)) {
+            left = left.checked_sub(puts_in(rate, time)).expect("it fits");
+            times.push(time.as_millis());
+            rate *= 2.0;
+        }
+        assert_eq!(
+            times,
+            [6_000, 6_000, 6_000, 6_000, 6_000, 4_796, 1_798, 1_200]
+        );
+    }
+}

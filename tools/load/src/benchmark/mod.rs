@@ -1,0 +1,586 @@
+//! `kontiki-load benchmark`: measures a deployed cluster and its hosts, and writes one report.
+//!
+//! The cluster may be in production. So [`Prepared::new`] only reads, and finds every wrong host and missing program before
+//! the user is asked. Must never compact, fail a member or load a disk without the flag for it, nor exceed its [`allowance`].
+
+mod allowance;
+mod floor;
+mod report;
+mod site;
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use jiff::Timestamp;
+use kontiki_client::in_parallel;
+
+pub use self::report::{Benchmark, Link, Preflight};
+use self::site::Site;
+use crate::connect::ConnectFlags;
+use crate::experiment::{Found as _, Origin, Outcome, check_stop};
+use crate::failover::{self, Restore, Running};
+use crate::flags::{Failure, at_least, check_rate, duration, within};
+use crate::generators::{GENERATORS_MAX, Generators, Place, Session};
+use crate::output::note;
+use crate::report::number::{counted, listed, time};
+use crate::report::{Facts, Unit};
+use crate::run::{self, RunError, RunSpec, Survey, whole_ns};
+use crate::shape::{RATE_MAX, RampSpec, Shape};
+use crate::workload::{PREFIX_DEFAULT, WorkloadSpec};
+
+/// Directory of the results, unless a flag names another place.
+pub(crate) const OUT_DEFAULT: &str = "kontiki-benchmark";
+
+const CALL_TIME_MAX: Duration = Duration::from_secs(5);
+/// Time limit of a put. It also limits how long a rate that does not hold outlasts its plan.
+const PUT_TIME_MAX: Duration = Duration::from_secs(2);
+const KEYS: u64 = 1_000;
+const KEY_BYTES: usize = 40;
+const VALUE_BYTES_MAX: usize = 1 << 20;
+/// Connections of each thread to each member.
+const CONNECTIONS: usize = 4;
+/// Puts that may be in flight at the lowest rates.
+const IN_FLIGHT_MIN: usize = 256;
+/// Duration of each of the two measurements of preflight.
+const DISK_SECONDS: u32 = 3;
+/// Size of a probe of the failovers, with its key.
+const PROBE_BYTES: u64 = 320;
+const THIS_MACHINE: &str = "this machine";
+
+/// Command line of `kontiki-load benchmark`.
+#[derive(Debug, clap::Args)]
+pub struct Spec {
+    /// Inventory of `kontiki deploy`. Without one, loads the cluster of the connection flags, and measures no hosts.
+    #[arg(conflicts_with_all = ["endpoints", "discovery_srv", "cacert", "cert", "key_file", "login", "password"])]
+    inventory: Option<PathBuf>,
+    /// First rate of puts per second. It doubles until one does not hold.
+    #[arg(long, default_value_t = 500.0)]
+    rate: f64,
+    /// Rate that is never exceeded.
+    #[arg(long, value_name = "RATE")]
+    rate_max: Option<f64>,
+    /// Highest 99th percentile at which a rate holds.
+    #[arg(long, value_parser = duration, default_value = "10ms")]
+    p99_max: Duration,
+    /// Measured time of each rate, and half that of the first. High rates get less, to stay within the limit of writes.
+    #[arg(long, value_parser = duration, default_value = "5s")]
+    duration: Duration,
+    /// Bytes of a value.
+    #[arg(long, default_value_t = 256)]
+    value_size: usize,
+    /// Threads of each generator.
+    #[arg(long, default_value_t = 1)]
+    threads: usize,
+    /// Makes the load on this machine, although the inventory has client hosts.
+    #[arg(long, requires = "inventory")]
+    from_here: bool,
+    /// Path of kontiki [default: beside this program, or in PATH].
+    #[arg(long, value_name = "PATH")]
+    kontiki: Option<PathBuf>,
+    /// Does not ask before the load.
+    #[arg(long)]
+    pub(crate) yes: bool,
+    /// Discards the history of all keys after each rate, so that high rates have room.
+    #[arg(long, help_heading = "Flags that disturb applications")]
+    compact: bool,
+    /// Loads a cluster that may compact by revision. The puts push out the history of all other keys.
+    #[arg(long, help_heading = "Flags that disturb applications")]
+    push_out_history: bool,
+    /// Has preflight measure the disks, one host at a time. That slows the syncs of its member.
+    #[arg(
+        long,
+        requires = "inventory",
+        help_heading = "Flags that disturb applications"
+    )]
+    load_disks: bool,
+    /// Kills the leader once and freezes it once, and measures the failovers.
+    #[arg(
+        long,
+        requires = "inventory",
+        help_heading = "Flags that disturb applications"
+    )]
+    fail_leader: bool,
+    #[command(flatten)]
+    connect: ConnectFlags,
+}
+
+/// Benchmark whose cluster and hosts are checked. Nothing is written yet.
+pub(crate) struct Prepared<'a> {
+    spec: &'a Spec,
+    kontiki: PathBuf,
+    site: Option<Site>,
+    connect: ConnectFlags,
+    /// Has only the voters among its endpoints.
+    survey: Survey,
+    /// Plan of every rate, but for its shape and time.
+    load: RunSpec,
+    generator_names: Vec<String>,
+    /// A tenth of the free quota and budget, and the puts of the rates that fit into it.
+    bytes_max: u64,
+    puts_max: u64,
+    /// Links and preflights.
+    found: Benchmark,
+}
+
+impl Spec {
+    fn check(&self) -> Result<(), Failure> {
+        check_rate(self.rate)?;
+        within(
+            "--rate-max",
+            self.rate_max.unwrap_or(RATE_MAX),
+            self.rate..=RATE_MAX,
+        )?;
+        at_least("--p99-max", self.p99_max, Duration::from_micros(1))?;
+        within(
+            "--duration",
+            self.duration,
+            Duration::from_secs(1)..=Duration::from_secs(1_800),
+        )?;
+        within("--value-size", self.value_size, 0..=VALUE_BYTES_MAX)?;
+        Ok(within("--threads", self.threads, 1..=256)?)
+    }
+}
+
+impl<'a> Prepared<'a> {
+    /// Checks the flags, the cluster and its hosts, and starts the generators.
+    pub(crate) fn new(spec: &'a Spec) -> Result<Prepared<'a>, Failure> {
+        spec.check()?;
+        let kontiki = spec.kontiki.clone().unwrap_or_else(site::find_kontiki);
+        let site = spec
+            .inventory
+            .as_ref()
+            .map(|path| Site::read(&kontiki, path));
+        let site = site.transpose()?;
+        let connect = site.as_ref().map_or(spec.connect.clone(), Site::connect);
+        let (endpoints, access) = connect.resolve()?;
+        let mut survey = Survey::take(&endpoints, &access, CALL_TIME_MAX)?;
+        survey.identify(&access);
+        let prefix = format!("{PREFIX_DEFAULT}benchmark-{:08x}/", fastrand::u32(..));
+        let mut workload = WorkloadSpec::puts(&prefix, KEYS, spec.value_size, 1);
+        workload.keys.size_bytes = KEY_BYTES;
+        let load = RunSpec {
+            label: "put".to_owned(),
+            access,
+            reports_members: true,
+            reads_metrics: true,
+            threads: spec.threads,
+            timeout: PUT_TIME_MAX,
+            ..RunSpec::new(Vec::new(), workload, Shape::steady(spec.rate))
+        };
+        let mut prepared = Prepared {
+            spec,
+            kontiki,
+            site,
+            connect,
+            survey,
+            load,
+            generator_names: Vec::new(),
+            bytes_max: 0,
+            puts_max: 0,
+            found: Benchmark::default(),
+        };
+        prepared.check_members()?;
+        prepared.check_room()?;
+        prepared.check_hosts()?;
+        prepared.start_generators()?;
+        Ok(prepared)
+    }
+
+    /// Returns the plan of the failovers, if the flags ask for them.
+    pub(crate) fn failover_spec(&self) -> Option<failover::Spec> {
+        let site = self.site.as_ref().filter(|_| self.spec.fail_leader)?;
+        let destinations =
+            (site.members.iter()).map(|it| (it.name.clone(), it.destination.clone()));
+        Some(failover::Spec::of_deployed(
+            self.connect.clone(),
+            &site.ssh,
+            destinations.collect(),
+        ))
+    }
+
+    /// Prints the plan. Checks the access for the failovers, which add their own lines.
+    pub(crate) fn show_plan<'f>(
+        &self,
+        failover: Option<&'f failover::Spec>,
+    ) -> Result<Option<Running<'f>>, Failure> {
+        let spec = self.spec;
+        let [first, highest] =
+            [spec.rate, spec.rate_max.unwrap_or(0.0)].map(|it| Unit::PerSecond.format(it));
+        let highest = spec
+            .rate_max
+            .map_or(String::new(), |_| format!(", up to {highest}"));
+        note(format_args!("Target: {}", self.survey));
+        note(format_args!(
+            "  load:     puts of {} B from {}. The rate begins at {first}, and doubles{highest} until p99 exceeds {}.\n            \
+             Clients of the cluster will see such latencies too.",
+            spec.value_size,
+            listed(&self.generator_names),
+            time(whole_ns(spec.p99_max))
+        ));
+        note(format_args!(
+            "  keys:     {}, deleted afterwards",
+            self.load.workload.keys.prefix
+        ));
+        let when = if spec.compact {
+            " between two compactions"
+        } else {
+            ""
+        };
+        note(format_args!(
+            "  writes:   at most {}{when}, or {}: a tenth of the free quota and budget.\n            \
+             They count against both until the next compaction.",
+            counted(self.puts_max, "put"),
+            Unit::Bytes.format(self.bytes_max as f64)
+        ));
+        for (applies, line) in [
+            (
+                self.generator_names != [THIS_MACHINE],
+                "  secrets:  those hosts get the certificate of root, in memory only",
+            ),
+            (
+                spec.compact,
+                "  history:  discarded for ALL keys, after each rate. Watchers that lag must start again.",
+            ),
+            (
+                spec.push_out_history,
+                "  history:  if the cluster compacts by revision, the puts push out that of ALL keys",
+            ),
+            (
+                spec.load_disks,
+                "  disks:    preflight loads each for six seconds, beside its member",
+            ),
+        ] {
+            if applies {
+                note(line);
+            }
+        }
+        failover.map(Running::prepare).transpose()
+    }
+
+    /// Runs the plan, and deletes its keys. A helper process does that even if this one is killed.
+    pub(crate) fn measure(
+        mut self,
+        failover: Option<Running<'_>>,
+        stop: &Arc<AtomicBool>,
+    ) -> Result<Outcome<Benchmark>, Failure> {
+        let (started, mut found) = (Timestamp::now(), std::mem::take(&mut self.found));
+        self.load_disks(&mut found, stop)?;
+        let keys = Restore::keys(&self.connect, &self.load.workload.keys.prefix)?;
+        let loaded = self.load_rates(&mut found, stop);
+        self.load.generators = None;
+        let ended = keys
+            .end()
+            .and(loaded)
+            .and_then(|()| self.finish(&mut found, failover, stop));
+        let partial = match ended {
+            Err(error) if found.is_empty() => return Err(error),
+            Err(error) => Some(error.to_string()),
+            Ok(()) => None,
+        };
+        let mut parameters = Facts::default();
+        parameters.add("cluster", &self.survey);
+        parameters.add("generators", listed(&self.generator_names));
+        Ok(Outcome {
+            origin: Origin::new(Benchmark::FORMAT, started, self.survey.target, parameters),
+            found,
+            partial,
+        })
+    }
+
+    /// Keeps the voters. Fails unless all members respond, under the names of the inventory.
+    fn check_members(&mut self) -> Result<(), Failure> {
+        let survey = &mut self.survey;
+        if let Some(why) = survey.down.first() {
+            return Err(
+                format!("{why}; a benchmark needs a cluster in which all members serve").into(),
+            );
+        }
+        if let Some(endpoint) = survey.relay() {
+            return Err(format!(
+                "{endpoint} passes requests on to another cluster; finish the migration first"
+            )
+            .into());
+        }
+        let hosts = self.site.iter().flat_map(|site| &site.members);
+        if let Some((host, found)) = hosts
+            .zip(&survey.up)
+            .find(|(host, found)| host.name != found.name)
+        {
+            let (endpoint, name) = (&found.endpoint, &host.name);
+            return Err(format!(
+                "{endpoint} is the member {:?}, and not {name}; check the inventory",
+                found.name
+            )
+            .into());
+        }
+        survey.keep_voters()?;
+        self.load.endpoints = survey.up.iter().map(|it| it.endpoint.clone()).collect();
+        Ok(())
+    }
+
+    /// Finds the limit of writes, and checks that the load takes no history away.
+    fn check_room(&mut self) -> Result<(), Failure> {
+        let spec = self.spec;
+        self.bytes_max = u64::MAX;
+        for member in &self.survey.up {
+            let (name, page) = (&member.name, self.load.access.metrics(&member.endpoint));
+            let bytes_max = page.as_ref().and_then(allowance::bytes_max).ok_or_else(|| {
+                format!("cannot read the free quota in the metrics of {name}; use `kontiki-load put`, whose writes you limit yourself")
+            })?;
+            self.bytes_max = self.bytes_max.min(bytes_max);
+            let doubt = match page.as_ref().and_then(allowance::compacts_by_revision) {
+                Some(false) => continue,
+                _ if spec.push_out_history || spec.compact => continue,
+                Some(true) => "compacts by revision, so the puts would",
+                None => "does not tell whether it compacts by revision. If it does, the puts",
+            };
+            return Err(format!("{name} {doubt} push out the history of all other keys; to accept that, add --push-out-history").into());
+        }
+        if spec.compact {
+            run::check_compaction(&self.load, &self.survey, "--compact")?;
+        }
+        let put_bytes = |size_bytes| allowance::put_bytes(&self.survey.target.program, size_bytes);
+        let probes =
+            self.failover_spec().map_or(0, |it| it.puts_max()) * self.survey.up.len() as u64;
+        // Each key is also created and deleted.
+        let other_bytes = 2 * KEYS * put_bytes(KEY_BYTES as u64) + probes * put_bytes(PROBE_BYTES);
+        self.puts_max = self.bytes_max.saturating_sub(other_bytes)
+            / put_bytes((KEY_BYTES + spec.value_size) as u64);
+        if allowance::step_time(self.puts_max, spec.rate, spec.duration).is_none() {
+            let room = Unit::Bytes.format(self.bytes_max as f64);
+            let remedy = match spec.fail_leader {
+                true => "compact the cluster, raise its quota, or omit --fail-leader",
+                false => "compact the cluster, or lower --rate or --value-size",
+            };
+            return Err(format!(
+                "a tenth of the free quota and budget is {room}, which is too little; {remedy}"
+            )
+            .into());
+        }
+        Ok(())
+    }
+
+    /// Runs the checks of preflight, and measures the links between the members.
+    fn check_hosts(&mut self) -> Result<(), Failure> {
+        let Some(site) = &self.site else {
+            self.found.omitted.push(
+                "Without an inventory, the hosts and the links between members were not measured."
+                    .into(),
+            );
+            return Ok(());
+        };
+        for preflight in in_parallel(&site.members, |member| preflight(site, member, 0)) {
+            self.found.preflights.push(preflight?);
+        }
+        // One host at a time, so that the probes do not meet.
+        for member in site.members.iter().filter(|_| site.members.len() > 1) {
+            match peer_links(site, member) {
+                Ok(links) => self.found.links.extend(links),
+                Err(why) => self.found.omitted.push(format!(
+                    "The links of {} were not measured: {why}.",
+                    member.name
+                )),
+            }
+        }
+        Ok(())
+    }
+
+    /// Starts the generators, and checks that each reaches all members.
+    fn start_generators(&mut self) -> Result<(), Failure> {
+        let site = self.site.as_ref().filter(|_| !self.spec.from_here);
+        let mut places = Vec::from_iter(site.into_iter().flat_map(|site| {
+            let clients = site.clients.iter().take(GENERATORS_MAX);
+            clients.map(|host| (host.name.as_str(), site.place(&host.destination)))
+        }));
+        let remedy = if places.is_empty() {
+            ""
+        } else {
+            ", or add --from-here"
+        };
+        if places.is_empty() {
+            places.push((THIS_MACHINE, Place::Here));
+        }
+        let generators = Generators::start(&places).map_err(|why| format!("{why}{remedy}"))?;
+        let addresses = Vec::from_iter(self.survey.up.iter().map(|member| member.address));
+        for (from, round_trips) in generators.links(&addresses)? {
+            for (member, found) in self.survey.up.iter().zip(round_trips) {
+                let found = found
+                    .and_then(|it| it.is_open.then_some(it).ok_or("connection refused".into()));
+                let found = found.map_err(|why| {
+                    format!(
+                        "{from} cannot reach {}: {why}; check its routes and the firewall{remedy}",
+                        member.endpoint
+                    )
+                })?;
+                self.found.links.push(Link {
+                    from: from.clone(),
+                    to: member.name.clone(),
+                    round_trip_ns: found.median_ns,
+                    is_from_client: true,
+                });
+            }
+            self.generator_names.push(from);
+        }
+        self.load.connections = CONNECTIONS * addresses.len() * self.spec.threads * places.len();
+        self.load.generators = Some(Arc::new(generators));
+        Ok(())
+    }
+
+    fn load_disks(&self, found: &mut Benchmark, stop: &AtomicBool) -> Result<(), Failure> {
+        let Some(site) = self.site.as_ref().filter(|_| self.spec.load_disks) else {
+            return Ok(());
+        };
+        for (member, checked) in site.members.iter().zip(&mut found.preflights) {
+            note(format_args!("Measuring the disks of {}", member.name));
+            *checked = preflight(site, member, DISK_SECONDS)?;
+            check_stop(stop)?;
+        }
+        Ok(())
+    }
+
+    /// Searches for the highest rate, within the limit of writes.
+    fn load_rates(&self, found: &mut Benchmark, stop: &Arc<AtomicBool>) -> Result<(), Failure> {
+        let spec = self.spec;
+        let ramp = RampSpec {
+            start_rate: spec.rate,
+            growth: 2.0,
+            precision: 0.1,
+            p99_max: spec.p99_max,
+        };
+        let (mut puts_left, mut lowest) = (self.puts_max, None);
+        let best = run::search(ramp, true, stop, |rate| {
+            if spec.compact && lowest.is_some() {
+                self.compact().map_err(RunError::Preparation)?;
+                puts_left = self.puts_max;
+            }
+            // A sixth is for the warm-up.
+            let wanted = spec
+                .duration
+                .mul_f64(if lowest.is_none() { 2.4 } else { 1.2 });
+            let step_time = allowance::step_time(puts_left, rate, wanted);
+            found.limit = match step_time {
+                _ if spec.rate_max.is_some_and(|max| rate > max) => Some("--rate-max".into()),
+                None if spec.compact => {
+                    Some("the limit of writes. Lower --value-size, or raise the quota".into())
+                }
+                None => Some("the limit of writes. With --compact, higher rates have room".into()),
+                Some(_) => None,
+            };
+            let Some(step_time) = step_time.filter(|_| found.limit.is_none() && rate >= spec.rate)
+            else {
+                return Ok(None);
+            };
+            puts_left -= allowance::puts_in(rate, step_time);
+            // More in flight would only lengthen the queue in which other clients wait.
+            let in_flight_max =
+                IN_FLIGHT_MIN.max((2.0 * rate * spec.p99_max.as_secs_f64()) as usize);
+            let step = RunSpec {
+                shape: Shape::Open {
+                    rate,
+                    poisson: false,
+                    in_flight_max,
+                },
+                warm_up: step_time / 6,
+                duration: step_time - step_time / 6,
+                ..self.load.clone()
+            };
+            let run = run::run(&step, stop)?;
+            lowest.get_or_insert_with(|| run.clone());
+            Ok(Some((run, step)))
+        })?;
+        found
+            .runs
+            .extend(lowest.filter(|lowest| lowest.started != best.started));
+        let best = found.runs.push_mut(best);
+        match &best.partial {
+            Some(_)
+                if !stop.load(Ordering::Relaxed)
+                    && best.steps.iter().any(|it| !it.held)
+                    && best.steps.len() == 1 =>
+            {
+                Err("no rate held; raise --p99-max, or lower --rate".into())
+            }
+            Some(why) => Err(why.as_str().into()),
+            None => Ok(()),
+        }
+    }
+
+    /// Does the steps after the load. The failovers come last, because they would change the advice.
+    fn finish(
+        &self,
+        found: &mut Benchmark,
+        failover: Option<Running<'_>>,
+        stop: &AtomicBool,
+    ) -> Result<(), Failure> {
+        if self.spec.compact {
+            self.compact()?;
+        }
+        if self.survey.up.len() > 1 {
+            match self.tune() {
+                Ok(advice) => found.timeouts = Some(advice),
+                Err(why) => found
+                    .omitted
+                    .push(format!("`kontiki tune` has no advice: {why}.")),
+            }
+        }
+        check_stop(stop)?;
+        found.failover = failover.map(|cluster| cluster.measure(stop)).transpose()?;
+        Ok(())
+    }
+
+    fn compact(&self) -> Result<(), String> {
+        run::compact_all(&self.load.endpoints[0], &self.load.access)
+            .map_err(|error| format!("cannot compact: {error}"))
+    }
+
+    fn tune(&self) -> Result<String, Failure> {
+        let mut command = Command::new(&self.kontiki);
+        self.connect
+            .export(command.args(["tune", "--write-out=json"]))?;
+        let advice: serde_json::Value = site::json_of(&mut command)?;
+        Ok(advice["conclusion"]
+            .as_str()
+            .ok_or("it has printed no conclusion")?
+            .to_owned())
+    }
+}
+
+fn preflight(site: &Site, member: &site::Member, seconds: u32) -> Result<Preflight, String> {
+    Ok(Preflight {
+        member: member.name.clone(),
+        output: site.preflight(member, seconds)?,
+    })
+}
+
+/// Measures the round trips from one member to the others, in the network of the peers.
+fn peer_links(site: &Site, from: &site::Member) -> Result<Vec<Link>, String> {
+    let mut session = Session::start(&from.name, site.place(&from.destination))?;
+    let mut measure = |address| {
+        session
+            .links(vec![address])?
+            .pop()
+            .ok_or("no response".to_owned())?
+    };
+    let link = |to: &site::Member| {
+        // The peer port logs a warning of each stranger. So it is the last resort, behind a firewall that drops all else.
+        let quiet = SocketAddr::new(to.peer_address.ip(), to.client_address.port());
+        let found = measure(quiet).or_else(|_| measure(to.peer_address));
+        Ok(Link {
+            from: from.name.clone(),
+            to: to.name.clone(),
+            round_trip_ns: found
+                .map_err(|why| format!("{}: {why}", to.peer_address))?
+                .median_ns,
+            is_from_client: false,
+        })
+    };
+    site.members
+        .iter()
+        .filter(|to| to.name != from.name)
+        .map(link)
+        .collect()
+}

@@ -1,0 +1,56 @@
+//! Division of a run among generators on several hosts.
+//!
+//! Each has keys of its own, because a generator checks the responses against what it has written itself.
+
+use super::spread::share;
+use super::{RunSpec, describe};
+use crate::result::Workload;
+use crate::shape::Shape;
+
+impl RunSpec {
+    /// Returns the plan of one of `count` generators. `threads` applies to each.
+    pub(crate) fn share(&self, number: usize, count: usize) -> RunSpec {
+        let own = |whole: usize| share(whole, number, count).max(1);
+        let mut spec = self.clone();
+        match &mut spec.shape {
+            Shape::Closed { in_flight } => *in_flight = own(*in_flight),
+            Shape::Open {
+                rate,
+                in_flight_max,
+                ..
+            } => {
+                (*rate, *in_flight_max) = (*rate / count as f64, own(*in_flight_max));
+            }
+        }
+        let workload = &mut spec.workload;
+        // With digits, `clean` finds the keys of all generators.
+        workload.keys.prefix += &format!("{number:02}");
+        workload.keys.count = own(workload.keys.count as usize) as u64;
+        workload.seed = workload.seed.wrapping_add((number as u64) << 32);
+        RunSpec {
+            place: (number, count),
+            connections: own(self.connections),
+            operations_max: self.operations_max.map(|all| own(all as usize) as u64),
+            compact_every: self.compact_every.filter(|_| number == 0),
+            generators: None,
+            announces: false,
+            progress: false,
+            ..spec
+        }
+    }
+
+    /// Describes the whole load of `count` generators. `merged` has the parameters that only a run knows.
+    pub(crate) fn describe_shares(&self, merged: &Workload, count: usize) -> Workload {
+        let mut whole = describe(self, self.connections, self.threads);
+        whole
+            .parameters
+            .insert("generators".into(), count.to_string());
+        for (name, value) in &merged.parameters {
+            whole
+                .parameters
+                .entry(name.clone())
+                .or_insert(value.clone());
+        }
+        whole
+    }
+}

@@ -1,0 +1,258 @@
+//! Generators behind ssh, and the benchmark of a cluster without an inventory.
+
+use std::io::{BufRead as _, BufReader, Lines, Read as _};
+use std::process::{Child, ChildStderr, Command, Stdio};
+
+use kontiki_harness::server::{etcd_program, kontiki_program};
+use kontiki_load::benchmark::Benchmark;
+use kontiki_load::experiment::Outcome;
+use kontiki_load::result::ResultFile;
+use kontiki_stalls::Class;
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::{Cluster, contains, exits};
+
+/// Stand-in for ssh. Each host is a directory. Its generator has no variable of the cluster, and holds the file `lock`.
+const SSH: &str = r#"while [ "$1" != -- ]; do shift; done
+cd "$2" 2>/dev/null || { echo "Permission denied" >&2; exit 255; }
+echo Welcome; echo $$ >pid; exec 9>lock; flock 9
+exec env -i PATH="$PATH" sh -c "exec $3""#;
+const ENDLESS: &str = "put --rate 100 --duration 10m --warm-up 0s --json result.json";
+
+/// Returns a load from the hosts a and b.
+fn from_hosts(cluster: &Cluster, line: &str) -> Command {
+    let home = cluster.members.home();
+    std::fs::write(home.join("ssh"), SSH).expect("written");
+    for host in ["a", "b"] {
+        std::fs::create_dir_all(home.join(host)).expect("made");
+    }
+    let mut command = cluster.load(line);
+    command.args(["--generators=a,b", "--ssh=sh ssh"]);
+    if !line.contains("--remote-program") {
+        command.args(["--remote-program", env!("CARGO_BIN_EXE_kontiki-load")]);
+    }
+    command
+}
+
+/// Starts a command, and returns it once it has printed a line with `text`.
+fn started(command: &mut Command, text: &str) -> (Child, Lines<BufReader<ChildStderr>>) {
+    let piped = command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = piped.spawn().expect("the program runs");
+    let mut lines = BufReader::new(child.stderr.take().expect("a pipe")).lines();
+    assert!(lines.any(|line| line.is_ok_and(|line| line.contains(text))));
+    (child, lines)
+}
+
+/// Waits until no generator runs on the hosts.
+fn await_exits(cluster: &Cluster) {
+    for host in ["a", "b"] {
+        exits(
+            0,
+            &mut cluster.command("flock", &format!("--timeout 120 {host}/lock true")),
+        );
+    }
+}
+
+fn key_count(cluster: &Cluster) -> usize {
+    let keys = exits(0, &mut cluster.kontiki("ctl get --prefix k --keys-only"));
+    keys.split_whitespace().count()
+}
+
+/// Goal: two generators get the secrets from their controller, and share the load. The result has all their samples, and
+/// the stages of the members.
+#[test]
+fn shares_and_merges() {
+    let cluster = Cluster::start_secure(3);
+    let line =
+        "mixed --put 1 --get 1 --rate 300 --total 601 --keys 50 --timeout 60s --clean --out out";
+    // On a busy machine, a generator may be late.
+    let output = from_hosts(&cluster, line).output().expect("it runs");
+    let file = ResultFile::read(&cluster.members.home().join("out/result.json"));
+    let run = file.unwrap_or_else(|_| panic!("{output:?}")).runs.remove(0);
+    let counts = run.generators.iter().map(|it| it.latency.summary().count);
+    assert_eq!(Vec::from_iter(counts), [301, 300]);
+    let both = kontiki_load::result::Packed::sum(run.generators.iter().map(|it| &it.latency));
+    assert_eq!((run.latency().pack(), run.errors()), (both, 0));
+    assert_eq!(run.workload.rate(), Some("300/s"));
+    let classes = Vec::from_iter(run.stages.iter().map(|row| (row.class, row.percent)));
+    assert!(
+        classes.contains(&(Class::Write, 50.0)) && classes.contains(&(Class::Read, 50.0)),
+        "{classes:?}"
+    );
+    for part in [
+        "Generators",
+        "Requests around p50",
+        "put: latency over time",
+        "syncs of the log",
+    ] {
+        contains(&cluster.read("out/report.html"), part);
+    }
+    let settings = cluster.read("out/summary.txt");
+    assert!(settings.contains("--cert-file") && !settings.contains("--wal-write"));
+    assert_eq!(key_count(&cluster), 0);
+    await_exits(&cluster);
+    for host in ["a", "b"] {
+        assert_eq!(exits(0, &mut cluster.command("ls", host)), "lock\npid\n");
+    }
+}
+
+/// Goal: a refused login, a missing program and a wrong one are named before any load.
+#[test]
+fn unusable_hosts() {
+    let cluster = Cluster::start(1);
+    for (flags, error) in [
+        ("--generators=c", "cannot log in at c: Permission denied"),
+        ("--remote-program=missing", "cannot run missing on a"),
+        ("--remote-program=false", "false on a is not version"),
+        ("--generators=a", "names a host twice"),
+    ] {
+        contains(
+            &exits(1, &mut from_hosts(&cluster, &format!("put {flags}"))),
+            error,
+        );
+    }
+    contains(
+        &exits(1, &mut from_hosts(&cluster, "watch")),
+        "cannot divide watchers",
+    );
+    assert_eq!(key_count(&cluster), 0);
+}
+
+/// Goal: a lost generator is named, ends the other one, and makes the run incomplete.
+#[test]
+fn lost_generator() {
+    let cluster = Cluster::start(1);
+    let (mut child, lines) = started(&mut from_hosts(&cluster, ENDLESS), "[1 s");
+    let pid = cluster
+        .read("b/pid")
+        .trim()
+        .parse()
+        .ok()
+        .and_then(Pid::from_raw);
+    kill_process(pid.expect("a process"), Signal::KILL).expect("it runs");
+    let errors = String::from_iter(lines.map_while(Result::ok));
+    assert_eq!(child.wait().expect("it exits").code(), Some(1));
+    contains(&errors, "partial result: the generator on b was lost");
+    await_exits(&cluster);
+}
+
+/// Goal: generators stop by themselves if their controller is killed, or only falls silent.
+#[test]
+fn lost_controller() {
+    let cluster = Cluster::start(1);
+    for signal in [Signal::KILL, Signal::STOP] {
+        let (mut child, _errors) = started(&mut from_hosts(&cluster, ENDLESS), "[1 s");
+        kill_process(Pid::from_child(&child), signal).expect("it runs");
+        await_exits(&cluster);
+        child.kill().and_then(|()| child.wait()).expect("it exits");
+    }
+}
+
+fn benchmark(cluster: &Cluster, flags: &str) -> Command {
+    let mut command = cluster.load(format!("benchmark --duration 1s --p99-max 1s {flags}").trim());
+    command.arg("--kontiki").arg(kontiki_program());
+    command
+}
+
+fn result(cluster: &Cluster) -> Benchmark {
+    let text = cluster.read("kontiki-benchmark/result.json");
+    let outcome: Outcome<Benchmark> = serde_json::from_str(&text).expect("a result");
+    outcome.found
+}
+
+/// Goal: a benchmark writes nothing before the user agrees. It then ends at a tenth of the free quota, keeps the history,
+/// and deletes its keys.
+#[test]
+fn benchmark_keeps_to_its_limits() {
+    const QUOTA_BYTES: u64 = 60_000_000;
+    let cluster = Cluster::start_with(1, false, &[&format!("--quota-backend-bytes={QUOTA_BYTES}")]);
+    exits(0, &mut cluster.kontiki("ctl put old 1"));
+    exits(0, &mut cluster.kontiki("ctl put old 2"));
+    let size = || cluster.metric("etcd_mvcc_db_total_size_in_bytes");
+    let before = size();
+    let plan = exits(1, &mut benchmark(&cluster, ""));
+    contains(
+        &plan,
+        "until the next compaction. Continue? [y/N] kontiki-load: nothing was changed",
+    );
+    assert_eq!(size(), before);
+
+    let text = exits(
+        0,
+        &mut benchmark(&cluster, "--yes --rate 20 --value-size 10000"),
+    );
+    for part in [
+        "times this hardware's floor",
+        "is at least",
+        "ended at the limit of writes",
+        "Improve first",
+    ] {
+        contains(&text, part);
+    }
+    assert!((QUOTA_BYTES / 40..QUOTA_BYTES / 10).contains(&(size() - before)));
+    assert_eq!(key_count(&cluster), 0);
+    assert_eq!(
+        exits(0, &mut cluster.kontiki("ctl get old --rev 2")),
+        "old\n1\n"
+    );
+    assert!(result(&cluster).runs[1].steps.len() > 1);
+    let again = exits(0, &mut cluster.load("report kontiki-benchmark --verbose"));
+    assert_eq!(again, cluster.read("kontiki-benchmark/summary.txt"));
+
+    exits(
+        0,
+        &mut benchmark(&cluster, "--yes --rate 20 --rate-max 20 --compact"),
+    );
+    contains(
+        &exits(1, &mut cluster.kontiki("ctl get old --rev 2")),
+        "compacted",
+    );
+}
+
+/// Goal: neither Ctrl-C nor a kill leaves keys behind.
+#[test]
+fn interrupted_benchmark() {
+    let cluster = Cluster::start(1);
+    for signal in [Signal::INT, Signal::KILL] {
+        let (mut child, errors) = started(&mut benchmark(&cluster, "--yes --rate 20"), "holds");
+        kill_process(Pid::from_child(&child), signal).expect("it runs");
+        // The helper that deletes the keys has this pipe too.
+        errors.for_each(drop);
+        let mut summary = String::new();
+        let mut output = child.stdout.take().expect("a pipe");
+        output.read_to_string(&mut summary).expect("text");
+        assert!(!child.wait().expect("it exits").success());
+        assert_eq!(
+            summary.contains("partial result: interrupted"),
+            signal == Signal::INT,
+            "{summary}"
+        );
+        assert_eq!(key_count(&cluster), 0);
+    }
+}
+
+/// Goal: a cluster that compacts by revision needs a flag, and so does an etcd, which does not tell. The report of an etcd
+/// has no stages.
+#[test]
+fn benchmark_spares_the_history() {
+    let flags = [
+        "--auto-compaction-mode=revision",
+        "--auto-compaction-retention=100",
+    ];
+    let cluster = Cluster::start_with(1, false, &flags);
+    contains(
+        &exits(1, &mut benchmark(&cluster, "--yes")),
+        "m1 compacts by revision",
+    );
+    let etcd = Cluster::start_program(&etcd_program(), 1, false, &[]);
+    contains(
+        &exits(1, &mut benchmark(&etcd, "--yes")),
+        "does not tell whether it compacts by revision",
+    );
+    exits(
+        0,
+        &mut benchmark(&etcd, "--yes --push-out-history --rate 20 --rate-max 20"),
+    );
+    let report = etcd.read("kontiki-benchmark/summary.txt");
+    assert!(report.contains("A put takes") && !report.contains("Where the time goes"));
+}
