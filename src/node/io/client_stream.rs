@@ -36,6 +36,8 @@ pub struct ClientStream {
     tcp: TcpStream,
     /// Leftover bytes, while the stream is between two cores.
     moving: Option<Box<Buffers>>,
+    /// Set from a queued write until its bytes are known to have left.
+    has_queued: bool,
 }
 
 impl From<Accepted> for ClientStream {
@@ -43,6 +45,7 @@ impl From<Accepted> for ClientStream {
         ClientStream {
             tcp: accepted.into_stream(),
             moving: None,
+            has_queued: false,
         }
     }
 }
@@ -57,14 +60,17 @@ impl ClientStream {
 
     /// Sends the buffered bytes with plain calls: all of them, or only those that no batch will send.
     fn poll_unsent(&mut self, cx: &mut Context<'_>, with_queued: bool) -> Poll<io::Result<()>> {
+        if !self.has_queued {
+            return Poll::Ready(Ok(()));
+        }
         self.arrive();
-        let mut unsent = self.tcp.watched().with_buffers(|own| {
+        let unsent = self.tcp.watched().with_buffers(|own| {
             own.is_queued &= !with_queued;
-            match own.is_queued {
-                true => Vec::new(),
-                false => std::mem::take(&mut own.unsent),
-            }
+            (!own.is_queued).then(|| std::mem::take(&mut own.unsent))
         });
+        let Some(mut unsent) = unsent else {
+            return Poll::Ready(Ok(()));
+        };
         while !unsent.is_empty() {
             match Pin::new(&mut self.tcp).poll_write(cx, &unsent) {
                 Poll::Ready(Ok(count)) => drop(unsent.drain(..count)),
@@ -74,6 +80,7 @@ impl ClientStream {
                 }
             }
         }
+        self.has_queued = false;
         Poll::Ready(Ok(()))
     }
 
@@ -158,6 +165,7 @@ impl AsyncWrite for ClientStream {
     ) -> Poll<io::Result<usize>> {
         self.arrive();
         if let Some(size) = self.tcp.watched().queue(pieces, cx.waker()) {
+            self.has_queued = true;
             return Poll::Ready(Ok(size));
         }
         ready!(self.poll_unsent(cx, true))?;

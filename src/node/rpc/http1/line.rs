@@ -109,9 +109,10 @@ impl<IO: Duplex> hyper::rt::Write for Line<IO> {
 
     /// Only flushes: `http1` closes the connection, and does not wait long for a slow client then.
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // No byte is queued after this, so the flush below tells whether the kernel has all.
-        let _is_blocked = self.wire.poll_flush(cx)?.is_pending();
-        self.poll_flush(cx)
+        ready!(self.as_mut().poll_flush(cx))?;
+        let flushed = self.wire.poll_flush(cx);
+        self.progress.is_blocked.set(flushed.is_pending());
+        flushed
     }
 }
 
