@@ -87,10 +87,13 @@ pub(super) fn measure(
         if clock.now() >= end {
             let supported = trials
                 .into_iter()
-                .filter(|(file, mode, _)| file.mode() == *mode);
-            return Ok(supported
-                .map(|(_, mode, latencies)| (mode, latencies))
-                .collect());
+                .filter(|(file, mode, _)| file.mode_in_use() == *mode);
+            let found = Vec::from_iter(supported.map(|(_, mode, latencies)| (mode, latencies)));
+            // A member would write such a log too.
+            return match found.is_empty() {
+                true => measure(directory, &[WriteMode::Written], writer_count, duration),
+                false => Ok(found),
+            };
         }
     }
 }

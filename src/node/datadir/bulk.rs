@@ -8,7 +8,8 @@ use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
-use kontiki_engine::base::limits::MIB;
+use kontiki_engine::base::limits::{MIB, PAGE_SIZE_BYTES};
+use kontiki_engine::frame::PageBuffer;
 use rustix::fs::{
     IFlags, OFlags, fcntl_getfl, fcntl_setfl, fstatfs, ioctl_getflags, ioctl_setflags,
 };
@@ -26,6 +27,20 @@ pub(super) fn write_direct(file: &File, bytes: &[u8], offset: u64) -> io::Result
 /// Reads past the page cache in the same way, until the buffer is full or the file ends. Returns the length.
 pub(super) fn read_direct(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
     directly(file, || fill(file, offset, buffer))
+}
+
+/// Returns `size` bytes at any `offset`, past the page cache and without a pause: a commit may wait for them.
+pub(super) fn read_range_direct(file: &File, offset: u64, size: usize) -> io::Result<Vec<u8>> {
+    let skipped = (offset % PAGE_SIZE_BYTES) as usize;
+    let mut pages = PageBuffer::new();
+    pages.resize(
+        (skipped + size).next_multiple_of(PAGE_SIZE_BYTES as usize),
+        0,
+    );
+    directly(file, || {
+        file.read_exact_at(&mut pages, offset - skipped as u64)
+    })?;
+    Ok(pages[skipped..][..size].to_vec())
 }
 
 /// Reads from `offset` in steps, until the buffer is full or the file ends. Returns the length.

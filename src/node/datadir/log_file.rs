@@ -154,9 +154,18 @@ impl LogFile {
     }
 
     /// Returns the mode for further segments: `written` if the file system has refused `direct`.
-    #[must_use]
-    pub fn mode(&self) -> WriteMode {
+    pub(super) fn mode(&self) -> WriteMode {
         self.mode
+    }
+
+    /// Returns the mode of the next commit.
+    #[must_use]
+    pub fn mode_in_use(&self) -> WriteMode {
+        match (&self.map, &self.direct) {
+            (Some(_), _) => WriteMode::Mapped,
+            (_, Some(_)) => WriteMode::Direct,
+            _ => WriteMode::Written,
+        }
     }
 
     /// Returns once the bytes are durable at `offset`. Waits as long as the disk has no room: file systems that share

@@ -20,7 +20,7 @@ use rustix::fs::{Advice, fadvise};
 use super::directory::{DirectoryError, failed};
 use super::log::WriteMode;
 use super::media::{self, is_media_error};
-use super::pace;
+use super::{bulk, pace};
 use crate::io::background::spawn_background;
 use crate::io::mmap;
 
@@ -302,14 +302,16 @@ pub fn read_part(
     size: usize,
     mode: WriteMode,
 ) -> Result<Vec<u8>, DirectoryError> {
-    // Each direct commit would have to drop the cached pages of its range.
-    if mode != WriteMode::Direct {
-        let file = File::open(path).map_err(|source| failed(path, "open the file", source))?;
-        if let Ok(bytes) = mmap::copy_out(&file, offset, size) {
-            return Ok(bytes);
-        }
+    let file = File::open(path).map_err(|source| failed(path, "open the file", source))?;
+    let bytes = match mode {
+        // Each direct commit would have to drop the cached pages of its range.
+        WriteMode::Direct => bulk::read_range_direct(&file, offset, size).ok(),
+        _ => mmap::copy_out(&file, offset, size).ok(),
+    };
+    if let Some(bytes) = bytes {
+        return Ok(bytes);
     }
-    // A mapping reports neither the cause of an error nor its page.
+    // This finds the cause of the error, and its page.
     read_segment(path, |file| copy_of(file, offset, size))
 }
 
@@ -386,8 +388,15 @@ mod tests {
                 assert!(buffer == written, "{size} bytes");
             }
         }
-        let part =
-            read_part(&path, READ_BYTES as u64, 10_000, WriteMode::Mapped).expect("readable");
-        assert_eq!(part.len(), 5_000, "the file ends there");
+        let whole = std::fs::read(&path).expect("readable");
+        for mode in WriteMode::ALL {
+            let part = |offset, size| read_part(&path, offset, size, mode).expect("readable");
+            assert_eq!(part(4_000, 200), whole[4_000..4_200]);
+            assert_eq!(
+                part(READ_BYTES as u64, 10_000).len(),
+                5_000,
+                "the file ends there"
+            );
+        }
     }
 }
