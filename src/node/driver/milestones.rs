@@ -67,6 +67,8 @@ pub(crate) struct WritePath {
 #[derive(Default)]
 pub(super) struct NoteTaker {
     noted: LogState,
+    /// Set if the last turn has left requests pending.
+    was_busy: bool,
     /// Commit index after the last event, and the member whose event has raised it.
     commit: (u64, MemberId),
 }
@@ -80,7 +82,7 @@ impl NoteTaker {
         }
     }
 
-    /// Notes a turn if it has advanced the log. Must be called before its responses leave.
+    /// Notes a turn if it has advanced the log under pending requests. Must be called before its responses leave.
     pub(super) fn note_turn(
         &mut self,
         all: &Milestones,
@@ -88,6 +90,9 @@ impl NoteTaker {
         began: Instant,
         clock: Clock,
     ) {
+        if !std::mem::replace(&mut self.was_busy, !shard.is_answered()) && !self.was_busy {
+            return;
+        }
         let (raft, keyspace) = (shard.raft(), shard.keyspace());
         let log = LogState {
             last_index: raft.last_index().0,
@@ -111,7 +116,9 @@ impl NoteTaker {
         };
         let notes = all.shards[shard.id().place()].get_or_init(Notes::new);
         notes.follows.store(leader.is_some(), Ordering::Relaxed);
-        notes.has_peers.store(!shard.is_alone(), Ordering::Relaxed);
+        notes
+            .has_peers
+            .store(raft.membership().voters.len() > 1, Ordering::Relaxed);
         notes.push(note);
     }
 }
@@ -123,41 +130,40 @@ impl Milestones {
     }
 
     /// Divides the time from `begun` to `ended` of the write with this revision. A step without a note takes no time.
+    /// Returns `None` if the revision was committed before, so that the request has written nothing.
     pub(crate) fn write_path(
         &self,
         shard: ShardId,
         revision: i64,
         (begun, ended): (Instant, Instant),
-    ) -> WritePath {
-        let notes = self.shards[shard.place()].get();
-        let first = |has_reached: &dyn Fn(LogState) -> bool| notes?.first(has_reached);
-        // Later entries of that turn have one revision each, or none.
-        let index =
-            first(&|log| log.head_revision >= revision).map_or(0, |Note { log, .. }| {
-                let later = log.head_revision.abs_diff(revision);
-                log.applied_index.saturating_sub(later)
-            });
+    ) -> Option<WritePath> {
+        let notes = self.shards[shard.place()].get()?;
+        let first = |has_reached: &dyn Fn(LogState) -> bool| {
+            let found = notes.first(has_reached);
+            found.and_then(|(note, is_first)| is_first.then_some(note))
+        };
+        // Later entries have one revision each, or none.
+        let (Note { log, .. }, _) = notes.first(&|log| log.head_revision >= revision)?;
+        let index = (log.applied_index).saturating_sub(log.head_revision.abs_diff(revision));
         let logged = first(&|log| log.last_index >= index);
         let durable = first(&|log| log.durable_index >= index);
-        let commit = first(&|log| log.commit_index >= index);
-        let committed = commit
-            .map_or(ended, |note| note.began.min(ended))
-            .max(begun);
+        let commit = first(&|log| log.commit_index >= index).filter(|note| note.began > begun)?;
+        let committed = commit.began.min(ended).max(begun);
         let between =
             |from: Instant, at: Option<Instant>| at.unwrap_or(from).clamp(from, committed);
         // A leader may evaluate a write in several turns.
-        let follows = notes.is_some_and(|notes| notes.follows.load(Ordering::Relaxed));
+        let follows = notes.follows.load(Ordering::Relaxed);
         let arrived = between(begun, logged.filter(|_| follows).map(|note| note.began));
         let evaluated = between(arrived, logged.map(|note| note.evaluated));
         let synced = durable.map(|note| note.began).filter(|at| *at <= committed);
         let synced = synced.or((!self.has_peers(shard)).then_some(committed));
-        WritePath {
+        Some(WritePath {
             arrived,
             evaluated,
             synced: between(evaluated, synced),
             committed,
-            peer: commit.map(|note| note.peer).filter(|peer| peer.0 != 0),
-        }
+            peer: Some(commit.peer).filter(|peer| peer.0 != 0),
+        })
     }
 }
 
@@ -165,8 +171,8 @@ impl Notes {
     fn new() -> Notes {
         Notes {
             count: AtomicU64::new(0),
-            follows: AtomicBool::new(true),
-            has_peers: AtomicBool::new(true),
+            follows: AtomicBool::new(false),
+            has_peers: AtomicBool::new(false),
             ring: (0..NOTES_MAX).map(|_| Default::default()).collect(),
         }
     }
@@ -191,11 +197,11 @@ impl Notes {
         self.count.store(count + 1, Ordering::Release);
     }
 
-    /// Returns the first note whose log has reached a point. `None` if an overwritten note may have been the first.
-    fn first(&self, has_reached: &dyn Fn(LogState) -> bool) -> Option<Note> {
+    /// Returns the oldest note whose log has reached a point, and whether no overwritten note can have reached it.
+    fn first(&self, has_reached: &dyn Fn(LogState) -> bool) -> Option<(Note, bool)> {
         let count = self.count.load(Ordering::Acquire);
-        // The shard may be writing the note after the newest, in the place of the oldest.
-        let oldest = (count + 1).saturating_sub(NOTES_MAX);
+        // The shard overwrites the oldest notes meanwhile.
+        let oldest = count.saturating_sub(NOTES_MAX - NOTES_MAX / 16);
         let (mut low, mut high) = (oldest, count);
         while low < high {
             let middle = low.midpoint(high);
@@ -207,7 +213,7 @@ impl Notes {
         let note = self.read(low);
         fence(Ordering::Acquire);
         let is_intact = self.count.load(Ordering::Relaxed) < low + NOTES_MAX;
-        (is_intact && low < count && (low > oldest || oldest == 0)).then_some(note)
+        (is_intact && low < count).then_some((note, low > oldest || oldest == 0))
     }
 
     fn read(&self, number: u64) -> Note {
@@ -243,9 +249,11 @@ mod tests {
 
     /// Returns the path of the write with index 5 and revision 4, from 100 to 900. A turn is its begin, and the last, the
     /// durable and the committed index. Its entries take 10.
-    fn path(turns: impl IntoIterator<Item = (u64, [u64; 3])>) -> [u64; 4] {
+    fn path(role: &str, turns: impl IntoIterator<Item = (u64, [u64; 3])>) -> Option<[u64; 4]> {
         let all = Milestones::default();
         let notes = all.shards[0].get_or_init(Notes::new);
+        notes.follows.store(role == "follower", Ordering::Relaxed);
+        notes.has_peers.store(role != "alone", Ordering::Relaxed);
         for (began, [last_index, durable_index, commit_index]) in turns {
             notes.push(Note {
                 began: Instant(began),
@@ -260,34 +268,36 @@ mod tests {
                 peer: MemberId(2),
             });
         }
-        let path = all.write_path(ShardId::ROOT, 4, (Instant(100), Instant(900)));
-        [path.arrived, path.evaluated, path.synced, path.committed].map(|at| at.0)
+        let path = all.write_path(ShardId::ROOT, 4, (Instant(100), Instant(900)))?;
+        Some([path.arrived, path.evaluated, path.synced, path.committed].map(|at| at.0))
     }
 
     /// Goal: the path follows the write's own entry, and leaves out a sync that the commit did not wait for.
     #[test]
     fn critical_paths() {
-        let leader = [
+        let turns = [
             (50, [4, 4, 4]),
             (100, [7, 4, 4]),
             (300, [7, 5, 4]),
             (500, [7, 5, 5]),
             (700, [7, 7, 7]),
         ];
-        assert_eq!(path(leader), [100, 110, 300, 500]);
+        assert_eq!(path("leader", turns), Some([100, 110, 300, 500]));
         let slow_disk = [(100, [5, 4, 4]), (400, [5, 4, 5]), (800, [5, 5, 5])];
-        assert_eq!(path(slow_disk), [100, 110, 110, 400]);
-        let follower = [(150, [4, 4, 4]), (250, [5, 4, 4]), (600, [5, 5, 5])];
-        assert_eq!(path(follower), [250, 260, 600, 600]);
-        // A transaction that wrote nothing returns an old revision.
-        assert_eq!(path([(10, [5, 5, 5])]), [100; 4]);
+        assert_eq!(path("leader", slow_disk), Some([100, 110, 110, 400]));
+        let late_entry = [(150, [4, 4, 4]), (250, [5, 4, 4]), (600, [5, 5, 5])];
+        assert_eq!(path("follower", late_entry), Some([250, 260, 600, 600]));
+        assert_eq!(path("alone", late_entry), Some([100, 260, 600, 600]));
+        // A transaction that writes nothing returns an old revision.
+        assert_eq!(path("leader", [(100, [5, 5, 5])]), None);
     }
 
-    /// Goal: an overwritten note is not mistaken for a later one.
+    /// Goal: a long sync shows although later writes have overwritten the note of the entry.
     #[test]
     fn overwritten_notes() {
         let flood = (0..NOTES_MAX).map(|more| (200, [6 + more, 4, 4]));
-        let turns = [(100, [5, 4, 4])].into_iter().chain(flood);
-        assert_eq!(path(turns), [100, 100, 100, 900]);
+        let end = [(700, [6 + NOTES_MAX, 5, 4]), (800, [6 + NOTES_MAX, 5, 5])];
+        let turns = [(100, [5, 4, 4])].into_iter().chain(flood).chain(end);
+        assert_eq!(path("leader", turns), Some([100, 100, 700, 800]));
     }
 }

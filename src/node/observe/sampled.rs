@@ -5,7 +5,7 @@
 use std::sync::{Mutex, PoisonError};
 
 use kontiki_engine::base::{Instant, ShardId};
-use kontiki_engine::shard::event::Answer;
+use kontiki_engine::shard::event::{Answer, Response};
 use kontiki_etcd::api::method::Method;
 use kontiki_stalls::{BUCKETS, Class, Id, SampledCall, bucket};
 
@@ -15,6 +15,9 @@ use crate::io::stalls::micros;
 
 /// Buckets that share a sample.
 const RANGE_BUCKETS: usize = 2;
+
+/// Keys of a range from which reading them outweighs the wait for a peer.
+const TURN_KEYS_MAX: i64 = 1_000;
 
 type Table = [[Option<SampledCall>; BUCKETS / RANGE_BUCKETS]; CLASSES.len()];
 
@@ -79,30 +82,48 @@ impl Answered<'_> {
         let begun = self.answer.begun.clamp(self.began, self.now);
         let ended = self.answer.ended.clamp(begun, self.now);
         let queue = length_us(self.began, begun);
-        let (class, peer, stages_us) = if self.method == Method::Range {
-            // A read that needs further turns waits for the confirmation of the leader.
-            let (peer, evaluation) = (length_us(begun, ended), length_us(ended, self.now));
-            let stages_us = match milestones.has_peers(self.shard) {
-                true => [queue, evaluation, 0, peer, 0, 0],
-                false => [queue, evaluation.saturating_add(peer), 0, 0, 0, 0],
-            };
-            (Class::Read, None, stages_us)
-        } else {
-            let revision = self.answer.header.revision;
-            let path = milestones.write_path(self.shard, revision, (begun, ended));
-            let peer = length_us(begun, path.arrived)
-                .saturating_add(length_us(path.synced, path.committed));
-            let evaluation = length_us(path.arrived, path.evaluated);
-            let sync = length_us(path.evaluated, path.synced);
-            let apply = length_us(path.committed, self.now);
-            let stages_us = [queue, evaluation, sync, peer, apply, 0];
-            (Class::Write, path.peer, stages_us)
+        let class = match self.method {
+            Method::Range => Class::Read,
+            _ => Class::Write,
+        };
+        let revision = self.answer.header.revision;
+        let path = (class == Class::Write)
+            .then(|| milestones.write_path(self.shard, revision, (begun, ended)));
+        let stages_us = match path.flatten() {
+            Some(path) => {
+                let peer = length_us(begun, path.arrived)
+                    .saturating_add(length_us(path.synced, path.committed));
+                let evaluation = length_us(path.arrived, path.evaluated);
+                let sync = length_us(path.evaluated, path.synced);
+                [
+                    queue,
+                    evaluation,
+                    sync,
+                    peer,
+                    length_us(path.committed, self.now),
+                    0,
+                ]
+            }
+            // Without an entry, a request needs further turns for the confirmation of the leader, or for many keys.
+            None => {
+                let is_long = matches!(&self.answer.result, Ok(Response::Range(range)) if range.count > TURN_KEYS_MAX);
+                let waits = milestones.has_peers(self.shard) && !is_long;
+                let confirmed = if waits { ended } else { begun };
+                [
+                    queue,
+                    length_us(confirmed, self.now),
+                    0,
+                    length_us(begun, confirmed),
+                    0,
+                    0,
+                ]
+            }
         };
         SampledCall {
             class,
             end_us: micros(self.now),
             count,
-            peer: peer.map(|peer| Id(peer.0)),
+            peer: path.flatten().and_then(|path| Some(Id(path.peer?.0))),
             stages_us,
         }
     }
