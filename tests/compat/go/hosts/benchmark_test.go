@@ -50,7 +50,7 @@ func TestBenchmark(t *testing.T) {
 		contains(t, string(out), reason)
 	}
 	fails("nothing was changed", "--fail-leader")
-	with(", ssh: nobody@" + clients[1].address)
+	with(", ssh: stranger@" + clients[1].address)
 	fails("cannot log in at app1", "--yes")
 	with("")
 	clients[0].run("mv /usr/bin/kontiki-load /root")
@@ -64,10 +64,12 @@ func TestBenchmark(t *testing.T) {
 	leavesNothing := func() {
 		t.Helper()
 		s.holds(nil, members...)
-		key := strings.Split(strings.Split(run(t, "cat", s.pki("root.pem")), "PRIVATE KEY-----\n")[1], "\n")[0]
+		key := strings.Split(strings.Split(run(t, "cat", s.pki("root.pem")), "PRIVATE KEY-----\n")[1], "\n")[1]
+		// sudo logs the command, which must not match itself.
+		key = "'[" + key[:1] + "]" + key[1:] + "'"
 		for _, h := range hosts {
 			h.await("! grep -q '^kontiki-load' /proc/[0-9]*/comm")
-			if found := h.run("grep -rlsF -e " + key + " /tmp /run /root /var/tmp /etc/kontiki* || true"); found != "" {
+			if found := h.run("grep -rls -e " + key + " /tmp /run /root /var/tmp /etc/kontiki* || true"); found != "" {
 				t.Fatalf("%s has root's key in %s", h.name, found)
 			}
 		}

@@ -1,6 +1,6 @@
 //! `kontiki-load benchmark`: measures a deployed cluster and its hosts, and writes one report.
 //!
-//! The cluster may be in production. So [`Prepared::new`] only reads, and finds every wrong host and missing program before
+//! The cluster may be in production. So [`Prepared::new`] changes nothing, and finds every wrong host and missing program before
 //! the user is asked. Must never compact, fail a member or load a disk without the flag for it, nor exceed its [`allowance`].
 
 mod allowance;
@@ -27,6 +27,7 @@ use crate::flags::{Failure, at_least, check_rate, duration, within};
 use crate::generators::{GENERATORS_MAX, Generators, Place, Session};
 use crate::output::note;
 use crate::report::number::{counted, listed, time};
+use crate::report::pairs::distinct;
 use crate::report::{Facts, Unit};
 use crate::run::{self, RunError, RunSpec, Survey, whole_ns};
 use crate::shape::{RATE_MAX, RampSpec, Shape};
@@ -185,6 +186,9 @@ impl<'a> Prepared<'a> {
         };
         prepared.check_members()?;
         prepared.check_room()?;
+        prepared.survey.keep_voters()?;
+        let voters = prepared.survey.up.iter();
+        prepared.load.endpoints = voters.map(|it| it.endpoint.clone()).collect();
         prepared.check_hosts()?;
         prepared.start_generators()?;
         Ok(prepared)
@@ -212,10 +216,10 @@ impl<'a> Prepared<'a> {
             [spec.rate, spec.rate_max.unwrap_or(0.0)].map(|it| Unit::PerSecond.format(it));
         let highest = spec
             .rate_max
-            .map_or(String::new(), |_| format!(", up to {highest}"));
+            .map_or(String::new(), |_| format!(", or it reaches {highest}"));
         note(format_args!("Target: {}", self.survey));
         note(format_args!(
-            "  load:     puts of {} B from {}. The rate begins at {first}, and doubles{highest} until p99 exceeds {}.\n            \
+            "  load:     puts of {} B from {}. The rate begins at {first}, and doubles until p99 exceeds {}{highest}.\n            \
              Clients of the cluster will see such latencies too.",
             spec.value_size,
             listed(&self.generator_names),
@@ -272,15 +276,20 @@ impl<'a> Prepared<'a> {
         let keys = Restore::keys(&self.connect, &self.load.workload.keys.prefix)?;
         let loaded = self.load_rates(&mut found, stop);
         self.load.generators = None;
-        let ended = keys
-            .end()
-            .and(loaded)
-            .and_then(|()| self.finish(&mut found, failover, stop));
-        let partial = match ended {
-            Err(error) if found.is_empty() => return Err(error),
-            Err(error) => Some(error.to_string()),
-            Ok(()) => None,
+        let deleted = keys.end();
+        // An incomplete search is no reason to leave out the other steps.
+        let finished = match found.is_empty() || deleted.is_err() {
+            true => Ok(()),
+            false => self.finish(&mut found, failover, stop),
         };
+        let errors = [loaded, deleted, finished]
+            .into_iter()
+            .filter_map(Result::err);
+        let errors = distinct(errors.map(|error| error.to_string()));
+        let partial = (!errors.is_empty()).then(|| errors.join("; "));
+        if let Some(why) = partial.as_deref().filter(|_| found.is_empty()) {
+            return Err(why.into());
+        }
         let mut parameters = Facts::default();
         parameters.add("cluster", &self.survey);
         parameters.add("generators", listed(&self.generator_names));
@@ -291,9 +300,9 @@ impl<'a> Prepared<'a> {
         })
     }
 
-    /// Keeps the voters. Fails unless all members respond, under the names of the inventory.
-    fn check_members(&mut self) -> Result<(), Failure> {
-        let survey = &mut self.survey;
+    /// Fails unless all members respond, under the names of the inventory.
+    fn check_members(&self) -> Result<(), Failure> {
+        let survey = &self.survey;
         if let Some(why) = survey.down.first() {
             return Err(
                 format!("{why}; a benchmark needs a cluster in which all members serve").into(),
@@ -317,8 +326,6 @@ impl<'a> Prepared<'a> {
             )
             .into());
         }
-        survey.keep_voters()?;
-        self.load.endpoints = survey.up.iter().map(|it| it.endpoint.clone()).collect();
         Ok(())
     }
 
@@ -447,6 +454,7 @@ impl<'a> Prepared<'a> {
         let spec = self.spec;
         let ramp = RampSpec {
             start_rate: spec.rate,
+            rate_max: spec.rate_max.unwrap_or(RATE_MAX),
             growth: 2.0,
             precision: 0.1,
             p99_max: spec.p99_max,
@@ -463,7 +471,6 @@ impl<'a> Prepared<'a> {
                 .mul_f64(if lowest.is_none() { 2.4 } else { 1.2 });
             let step_time = allowance::step_time(puts_left, rate, wanted);
             found.limit = match step_time {
-                _ if spec.rate_max.is_some_and(|max| rate > max) => Some("--rate-max".into()),
                 None if spec.compact => {
                     Some("the limit of writes. Lower --value-size, or raise the quota".into())
                 }
@@ -495,6 +502,13 @@ impl<'a> Prepared<'a> {
         found
             .runs
             .extend(lowest.filter(|lowest| lowest.started != best.started));
+        if best
+            .steps
+            .iter()
+            .any(|it| it.held && it.offered_per_second >= ramp.rate_max)
+        {
+            found.limit = Some("--rate-max".into());
+        }
         let best = found.runs.push_mut(best);
         match &best.partial {
             Some(_)
@@ -516,6 +530,7 @@ impl<'a> Prepared<'a> {
         failover: Option<Running<'_>>,
         stop: &AtomicBool,
     ) -> Result<(), Failure> {
+        check_stop(stop)?;
         if self.spec.compact {
             self.compact()?;
         }

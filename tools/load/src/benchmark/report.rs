@@ -144,7 +144,15 @@ impl Found for Benchmark {
         }
         if let Some(outcome) = &self.failover {
             report.push("Failover", outcome.found.opening());
-            outcome.found.show(report);
+            for section in outcome
+                .report()
+                .sections
+                .into_iter()
+                .skip(1)
+                .filter(|it| it.heading != "Setup")
+            {
+                report.push(format!("Failover: {}", section.heading), section.blocks);
+            }
         }
         report.push("Requests by member", take("Members"));
         for section in sections {
@@ -158,10 +166,12 @@ impl Found for Benchmark {
 }
 
 impl Benchmark {
-    /// Returns the run at the lowest rate, with its median.
+    /// Returns the run at the lowest rate, with the median at the leader. A follower may need further round trips.
     fn typical(&self) -> Option<(&RunResult, u64)> {
         let run = self.runs.first().filter(|run| run.count() > 0)?;
-        Some((run, run.latency().quantile_ns(0.5)))
+        let leader = run.members.iter().find(|it| it.role == "leader");
+        let latency = leader.map_or_else(|| run.latency(), |it| it.requests.latency.clone());
+        Some((run, latency.quantile_ns(0.5)))
     }
 
     fn compare(&self, floor: &Floor<'_>, run: &RunResult, p50_ns: u64) -> [Block; 3] {
@@ -194,7 +204,10 @@ impl Benchmark {
         };
         let rate = run.workload.rate().unwrap_or_default();
         let table = Table::of(&parts)
-            .name(&format!("p50 of a put at {rate}"), |(part, _)| name(*part))
+            .name(
+                &format!("p50 of a put at the leader, at {rate}"),
+                |(part, _)| name(*part),
+            )
             .time("time", |(_, ns)| *ns)
             .figure("share", Unit::Share, |(_, ns)| {
                 *ns as f64 / p50_ns.max(floor.total_ns()) as f64

@@ -53,6 +53,11 @@ impl Hosts {
         if spec.workload.watchers > 0 || uses_leases.contains(&true) {
             return Err("--generators cannot divide watchers and leases; use put, get, range, txn, delete or mixed".into());
         }
+        let needs_keys =
+            [Kind::Get, Kind::Range, Kind::Txn, Kind::Delete].map(|it| spec.workload.does(it));
+        if needs_keys.contains(&true) && !spec.workload.fill {
+            return Err("each of the --generators has keys of its own; omit --no-fill".into());
+        }
         let (Shape::Closed { in_flight }
         | Shape::Open {
             in_flight_max: in_flight,

@@ -19,7 +19,7 @@ use crate::output::note;
 use crate::report::runs::failures;
 use crate::result::{ResultFile, RunResult};
 use crate::run::{self, RecordClock, RecordSpec, RunError, RunSpec};
-use crate::shape::{OPEN_IN_FLIGHT_MAX, RampSpec, Shape};
+use crate::shape::{OPEN_IN_FLIGHT_MAX, RATE_MAX, RampSpec, Shape};
 use crate::workload::{KeySpec, Kind, ValueSpec, WorkloadSpec};
 
 /// Default number of connections.
@@ -463,6 +463,7 @@ impl LoadArguments {
         let shape = &self.shape;
         RampSpec {
             start_rate: shape.rate[0],
+            rate_max: RATE_MAX,
             growth: shape.growth,
             precision: shape.precision,
             p99_max: shape.p99_max,

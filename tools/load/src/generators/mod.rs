@@ -29,7 +29,7 @@ use crate::run::{RunError, RunSpec, whole_ns};
 /// Limit of generators. Each one's keys have two digits of their own.
 pub(crate) const GENERATORS_MAX: usize = 100;
 /// A generator is late if it starts after the first one by more than both this time and this part of the run.
-const START_DELAY_MAX: Duration = Duration::from_millis(100);
+const START_DELAY_MAX: Duration = Duration::from_millis(500);
 const LATE_SHARE_MAX: f64 = 0.1;
 /// Share of its threads' time from which a generator is saturated: they ran, or waited for a CPU.
 const BUSY_SHARE_MAX: f64 = 0.9;
@@ -45,6 +45,8 @@ struct Progress {
     started: Option<Instant>,
     /// An error completes "the generator on HOST".
     done: Option<Result<RunResult, String>>,
+    /// Set if it has ended early without an order to.
+    has_failed: bool,
 }
 
 impl Generators {
@@ -83,14 +85,20 @@ impl Generators {
         let all = follow(&mut sessions, spec, stop);
         let first_start = all.iter().filter_map(|it| it.started).min();
         let (mut runs, mut generators, mut faults) = (Vec::new(), Vec::new(), Vec::new());
-        for (name, progress) in names.into_iter().zip(all) {
+        let count = names.len();
+        for (number, (name, progress)) in names.into_iter().zip(all).enumerate() {
             let delay = progress
                 .started
                 .zip(first_start)
                 .map(|(own, first)| own - first);
             let done = progress.done.expect("all have ended");
             let fault = match &done {
-                Ok(run) => fault_of(run, spec, delay.unwrap_or_default()),
+                Ok(RunResult {
+                    partial: Some(why), ..
+                }) => progress
+                    .has_failed
+                    .then(|| format!("has an incomplete run: {why}")),
+                Ok(run) => fault_of(run, &spec.share(number, count), delay.unwrap_or_default()),
                 Err(why) => Some(why.clone()),
             };
             faults.extend(
@@ -135,7 +143,10 @@ fn follow(sessions: &mut [Session], spec: &RunSpec, stop: &AtomicBool) -> Vec<Pr
             match session.poll() {
                 Ok(Some((_, Notice::Ready))) => own.is_ready = true,
                 Ok(Some((at, Notice::Started))) => own.started = Some(at),
-                Ok(Some((_, Notice::Done(Ok(run))))) => own.done = Some(Ok(*run)),
+                Ok(Some((_, Notice::Done(Ok(run))))) => {
+                    own.has_failed = run.partial.is_some() && !is_stopped;
+                    own.done = Some(Ok(*run));
+                }
                 Ok(Some((_, Notice::Done(Err(why))))) if !is_stopped => {
                     own.done = Some(Err(format!("could not begin: {why}")));
                 }
@@ -144,7 +155,9 @@ fn follow(sessions: &mut [Session], spec: &RunSpec, stop: &AtomicBool) -> Vec<Pr
                 Err(why) => own.done = Some(Err(why)),
             }
         }
-        let has_failed = all.iter().any(|it| matches!(it.done, Some(Err(_))));
+        let has_failed = all
+            .iter()
+            .any(|it| it.has_failed || matches!(it.done, Some(Err(_))));
         if !is_stopped && (has_failed || stop.load(Ordering::Relaxed)) {
             is_stopped = true;
             sessions.iter().for_each(|it| it.order(&Order::Stop));
@@ -167,15 +180,14 @@ fn follow(sessions: &mut [Session], spec: &RunSpec, stop: &AtomicBool) -> Vec<Pr
     all
 }
 
-/// Returns the reason why a generator has not made its share of the load as planned.
+/// Returns the reason why a generator has not made the load of its share, `spec`, as planned.
 fn fault_of(run: &RunResult, spec: &RunSpec, start_delay: Duration) -> Option<String> {
     let host = run.host.unwrap_or_default();
-    let running = run.generator.total().div_duration_f64(run.duration) / spec.threads as f64;
+    let running = run.generator.total().div_duration_f64(run.duration)
+        / spec.threads.min(spec.connections) as f64;
     let busy = running + run.share_of(host.cpu_waits.total_ns);
     let late_max = START_DELAY_MAX.max(run.duration.mul_f64(LATE_SHARE_MAX));
-    if run.partial.is_some() {
-        None
-    } else if start_delay > late_max {
+    if start_delay > late_max {
         Some(format!(
             "was late: it started {} after the first",
             time(whole_ns(start_delay))

@@ -51,7 +51,7 @@ pub(crate) struct Session {
     notices: Receiver<(Instant, Notice)>,
     /// Time of the last line; `None` before the greeting.
     heard: Arc<Mutex<Option<Instant>>>,
-    /// Returns the end of the error output.
+    /// Returns the end of the error output. `None` once the process has ended.
     errors: Option<JoinHandle<String>>,
 }
 
@@ -83,7 +83,7 @@ impl Session {
                 format!("cannot run {program} on {name}: {errors}; install the package there")
             }
             _ => format!(
-                "{program} on {name} is not version {}, or cannot start: install this version there. It printed: {errors}",
+                "{program} on {name} is not version {}, or cannot start ({errors}); install this version there",
                 env!("CARGO_PKG_VERSION")
             ),
         })
@@ -136,6 +136,9 @@ impl Session {
 
     /// Returns the next message, if one has arrived. An error says how the generator was lost.
     pub(super) fn poll(&mut self) -> Result<Option<(Instant, Notice)>, String> {
+        if self.errors.is_none() {
+            return Err("was lost".to_owned());
+        }
         let heard = *self.heard.lock().unwrap_or_else(PoisonError::into_inner);
         match self.notices.try_recv() {
             Ok(notice) => Ok(Some(notice)),

@@ -5,8 +5,6 @@
 
 use std::time::Duration;
 
-use super::RATE_MAX;
-
 /// Limit of steps.
 const STEPS_MAX: usize = 40;
 /// Part of a rate that must be acknowledged.
@@ -16,6 +14,8 @@ const REACHED: f64 = 0.98;
 pub struct RampSpec {
     /// First rate, in operations per second.
     pub start_rate: f64,
+    /// Rate at which the search ends if it holds.
+    pub rate_max: f64,
     /// Factor from one rate to the next while they hold.
     pub growth: f64,
     /// Width of the last gap, relative to the rate.
@@ -51,8 +51,8 @@ impl Ramp {
         match (self.held, self.missed) {
             (None, None) => Some(self.spec.start_rate),
             // No higher rate is allowed.
-            (Some(held), None) if held >= RATE_MAX => None,
-            (Some(held), None) => Some((held * self.spec.growth).min(RATE_MAX)),
+            (Some(held), None) if held >= self.spec.rate_max => None,
+            (Some(held), None) => Some((held * self.spec.growth).min(self.spec.rate_max)),
             // Even the first rate did not hold: go down.
             (None, Some(missed)) if missed < 1.0 => None,
             (None, Some(missed)) => Some(missed / self.spec.growth),
@@ -90,10 +90,12 @@ impl Ramp {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::shape::RATE_MAX;
 
     fn search(capacity: f64, start_rate: f64) -> (Option<f64>, usize) {
         let mut ramp = Ramp::new(RampSpec {
             start_rate,
+            rate_max: RATE_MAX,
             growth: 1.5,
             precision: 0.05,
             p99_max: Duration::from_millis(5),

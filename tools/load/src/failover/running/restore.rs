@@ -3,11 +3,12 @@
 //! A [`Guard`] runs this as a hidden subcommand, after a normal end and after a kill alike. Must never replace timeouts that
 //! another operator has set.
 
+use std::cell::Cell;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use kontiki_harness::messages::DeleteRangeRequest;
 use kontiki_harness::messages::pb::kontiki::{SetTimeoutsRequest, TimeoutPolicy, TimeoutsResponse};
+use kontiki_harness::messages::{DeleteRangeRequest, DeleteRangeResponse};
 
 use super::{CALL_TIME_MAX, Guard, POLL_INTERVAL, timeouts};
 use crate::cluster::AGREE_TIME_MAX;
@@ -16,6 +17,10 @@ use crate::flags::Failure;
 use crate::wire::{Access, Endpoint, Method};
 use crate::workload::PREFIX_DEFAULT;
 use crate::workload::messages::prefix_end;
+
+/// After a kill, generators on other hosts may put for some seconds more. The deletion is repeated until it finds nothing.
+const LATE_PUTS_PAUSE: Duration = Duration::from_millis(300);
+const LATE_PUTS_TIME_MAX: Duration = Duration::from_secs(120);
 
 /// Command line of `kontiki-load after-failover`.
 #[derive(Clone, Debug, clap::Args)]
@@ -122,15 +127,28 @@ fn delete_keys(endpoints: &[Endpoint], access: &Access, prefix: String) -> Resul
         key: prefix.into(),
         prev_kv: false,
     };
+    let has_deleted = Cell::new(false);
     let delete = |endpoint: &Endpoint| {
-        Ok(access.call(endpoint, Method::DeleteRange, &request, CALL_TIME_MAX)?)
+        let response: DeleteRangeResponse =
+            access.call(endpoint, Method::DeleteRange, &request, CALL_TIME_MAX)?;
+        has_deleted.update(|before| before || response.deleted > 0);
+        Ok(())
     };
-    retry(endpoints, AGREE_TIME_MAX, delete)?;
-    for endpoint in endpoints.chunks(1) {
-        // A member that was stopped may still forward old puts. One that is down has none.
-        let _ = retry(endpoint, CALL_TIME_MAX, delete);
+    let began = Instant::now();
+    loop {
+        retry(endpoints, AGREE_TIME_MAX, delete)?;
+        for endpoint in endpoints.chunks(1) {
+            // A member that was stopped may still forward old puts. One that is down has none.
+            let _ = retry(endpoint, CALL_TIME_MAX, delete);
+        }
+        if !has_deleted.take() {
+            return Ok(());
+        }
+        if began.elapsed() > LATE_PUTS_TIME_MAX {
+            return Err("puts still arrive below the prefix".into());
+        }
+        std::thread::sleep(LATE_PUTS_PAUSE);
     }
-    Ok(())
 }
 
 /// Calls the endpoints in turn until one call succeeds, because the cluster may be in an election.

@@ -73,7 +73,8 @@ fn shares_and_merges() {
     assert_eq!(Vec::from_iter(counts), [301, 300]);
     let both = kontiki_load::result::Packed::sum(run.generators.iter().map(|it| &it.latency));
     assert_eq!((run.latency().pack(), run.errors()), (both, 0));
-    assert_eq!(run.workload.rate(), Some("300/s"));
+    // No operation starts before its time.
+    assert!(run.rate_per_second() < 303.0, "{}", run.rate_per_second());
     let classes = Vec::from_iter(run.stages.iter().map(|row| (row.class, row.percent)));
     assert!(
         classes.contains(&(Class::Write, 50.0)) && classes.contains(&(Class::Read, 50.0)),
@@ -134,6 +135,22 @@ fn lost_generator() {
     assert_eq!(child.wait().expect("it exits").code(), Some(1));
     contains(&errors, "partial result: the generator on b was lost");
     await_exits(&cluster);
+}
+
+/// Goal: a step in which the generators lose the cluster is not taken for its limit.
+#[test]
+fn lost_cluster_ends_a_ramp() {
+    let cluster = Cluster::start(1);
+    let line = "put --rate 10 --ramp --growth 1.1 --p99-max 5s --duration 1s --warm-up 0s --patience 100ms";
+    let (mut child, lines) = started(&mut from_hosts(&cluster, line), ": holds");
+    cluster
+        .members
+        .running()
+        .for_each(|(_, member)| member.signal(Signal::KILL));
+    let errors = String::from_iter(lines.map_while(Result::ok));
+    assert_eq!(child.wait().expect("it exits").code(), Some(1));
+    contains(&errors, "the generator on ");
+    assert!(!errors.contains("does not hold"), "{errors}");
 }
 
 /// Goal: generators stop by themselves if their controller is killed, or only falls silent.
