@@ -47,7 +47,7 @@ func examples(page, languages string) (found []example) {
 }
 
 // varying matches the lines that depend on the machine: measurements, the reason for an advice, and findings of preflight.
-var varying = regexp.MustCompile(`\d (us|ms|s)\b|\d/s| \d+\.\d+ |^This timeout|^(ok|WARN|\?) |^ +(remedy:|--fix:|allows)|is the fastest`)
+var varying = regexp.MustCompile(`\d (us|ms|s)\b|\d/s| \d+\.\d+ |^This timeout|^Improve first|^(ok|WARN|\?) |^ +(remedy:|--fix:|allows)|is the fastest`)
 
 // check returns an error unless the output has the shown lines in their order. Numbers, widths and the host of a
 // step may differ, and `...` stands for any text.
