@@ -95,6 +95,8 @@ impl Report {
     }
 
     fn add(&mut self, heading: String, mut blocks: Vec<Block>, leads: bool) {
+        // Blocks that come from another report bring its note.
+        blocks.retain(|block| !matches!(block, Block::Text(text) if text == MARK_NOTE));
         let has_marks = |block: &Block| matches!(block, Block::Table(table) if table.has_marks());
         let mut shown = self
             .sections

@@ -550,12 +550,18 @@ fn processes(run: &RunResult, each: bool) -> Vec<(String, CpuCost, Option<u64>)>
 }
 
 fn steps(shown: &Shown<'_>) -> Vec<Block> {
-    let rows = shown.rows(|run| &run.steps);
+    let mut rows = shown.rows(|run| &run.steps);
     if rows.is_empty() {
         return Vec::new();
     }
-    let table = shown
-        .table(&rows)
+    let is_one_search = rows.len() == rows[0].0.result.steps.len();
+    let table = if is_one_search {
+        rows.sort_by(|(_, a), (_, b)| a.offered_per_second.total_cmp(&b.offered_per_second));
+        Table::of(&rows)
+    } else {
+        shown.table(&rows)
+    };
+    let table = table
         .name("held", |(_, step)| if step.held { "yes" } else { "no" })
         .figure("offered", Unit::PerSecond, |(_, step)| {
             step.offered_per_second

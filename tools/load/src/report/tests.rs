@@ -622,6 +622,11 @@ fn percentiles_of_few_samples_are_marked() {
             let text = report.to_summary().replace('\n', " ");
             assert_eq!(text.matches("ms*").count(), marks, "{text}");
             assert_eq!(text.matches(MARK_NOTE).count(), marks.min(1), "{text}");
+            let mut copy = Report::new(&report.title);
+            for section in report.sections.clone() {
+                copy.add(section.heading, section.blocks, section.leads);
+            }
+            assert_eq!(copy.to_text(), report.to_text());
             assert_eq!(
                 text.matches("p99 has too few samples").count(),
                 marks.min(1),

@@ -125,7 +125,7 @@ pub(super) fn syncs(shown: &Shown<'_>) -> Vec<Block> {
                 points: curve(&member.syncs.as_ref()?.unpack()),
             })
         }));
-        let title = format!("{}syncs of the log", shown.prefix(run));
+        let title = format!("syncs of the log during {}", run.name);
         (!lines.is_empty()).then(|| percentile_chart(&title, lines))
     };
     let charts = shown.runs.iter().filter_map(chart);
@@ -138,7 +138,10 @@ pub(super) fn heat_maps(shown: &Shown<'_>) -> Vec<Block> {
     let map = |(run, done): &(&Run<'_>, &OpResult)| {
         let columns = shortened(&done.series, run.result.duration, HEAT_COLUMNS_MAX);
         Block::Chart(Chart::Density(DensityMap {
-            title: format!("{}{}: latency over time", shown.prefix(run), done.name),
+            title: match run.result.operations.len() {
+                1 => format!("{}: latency over time", run.name),
+                _ => format!("{}{}: latency over time", shown.prefix(run), done.name),
+            },
             x: Axis::new("time", Unit::Seconds, Scale::Linear),
             y: Axis::new("latency", Unit::Nanoseconds, Scale::Log),
             cells: columns.iter().flat_map(heat_cells).collect(),
