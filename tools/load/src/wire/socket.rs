@@ -4,8 +4,10 @@ use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
+use std::time::Duration;
 
 use kontiki_client::tls::{explain, for_host};
+use rustix::net::sockopt::set_socket_linger;
 use rustix::net::{AddressFamily, SocketFlags, SocketType};
 use rustls::{ClientConfig, ClientConnection};
 
@@ -59,6 +61,8 @@ impl Socket {
         };
         let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
         let socket = rustix::net::socket_with(family, SocketType::STREAM, flags, None)?;
+        // Otherwise the kernel keeps sending after an exit, and late puts would create deleted keys again.
+        set_socket_linger(&socket, Some(Duration::ZERO))?;
         let stream = TcpStream::from(socket);
         stream.set_nodelay(true)?;
         match rustix::net::connect(&stream, &address) {
@@ -226,6 +230,24 @@ mod tests {
 
     fn wait(socket: &Socket, flags: PollFlags) {
         poll(&mut [PollFd::new(socket, flags)], None).expect("it becomes ready");
+    }
+
+    /// Goal: bytes that have not left when the socket is closed never arrive.
+    #[test]
+    fn close_discards_unsent_bytes() {
+        const BYTES: usize = 48 * 1024 * 1024;
+        let listener = kontiki_harness::server::free_listener().expect("a free port");
+        let address = listener.local_addr().expect("bound");
+        let endpoint = Endpoint::parse(&format!("http://{address}")).expect("an endpoint");
+        let mut socket = Socket::connect(&endpoint, address, None).expect("a socket");
+        let (mut server, _) = listener.accept().expect("a client");
+        let mut out = vec![0; BYTES];
+        assert_eq!(socket.send(&mut out).expect("it is connected"), Sent::Part);
+        drop(socket);
+        let mut received = Vec::new();
+        let error = server.read_to_end(&mut received).expect_err("a reset");
+        assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
+        assert!(received.len() < BYTES - out.len());
     }
 
     /// Goal: what a server does not read stays with the caller, and goes in order, whole, when it reads.
