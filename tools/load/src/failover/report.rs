@@ -71,7 +71,7 @@ pub(super) fn show(found: &Failovers, report: &mut Report) {
         .name("terms", |trial| {
             format!("{} -> {}", trial.term_before, trial.term_after)
         })
-        .time("first put", |trial| trial.first_put_ns)
+        .time("first put", first_put_ns)
         .time("first read", |trial| trial.first_read_ns)
         .time("all others", |trial| trial.all_endpoints_ns)
         .time("longest gap", |trial| trial.longest_gap_ns)

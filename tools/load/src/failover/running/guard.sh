@@ -13,4 +13,4 @@ if run "$1"; then
     echo guard:begun
     timeout "$3" cat >/dev/null
 fi
-run "$2" || { sleep 2; run "$2"; } || { echo "cannot undo the change; run by hand: $2" >&2; false; }
+run "$2" || { sleep 2; run "$2"; } || { echo "cannot undo the change; run by hand: ${GUARD_PROGRAM:+GUARD_PROGRAM='$GUARD_PROGRAM'; }$2" >&2; false; }
