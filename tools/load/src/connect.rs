@@ -51,6 +51,12 @@ impl ConnectFlags {
         }
     }
 
+    /// Replaces the endpoints.
+    pub(crate) fn keep(&mut self, endpoints: &[Endpoint]) {
+        self.given.endpoints = endpoints.iter().map(ToString::to_string).collect();
+        self.given.discovery_srv = None;
+    }
+
     /// Returns whether the command line names the cluster.
     pub(crate) fn names_cluster(&self) -> bool {
         !self.given.endpoints.is_empty() || self.given.discovery_srv.is_some()

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::{ClusterOptions, Kind, MEMBERS_MAX, Servers};
 use crate::flags::{Failure, within};
+use crate::report::number::counted;
 use crate::report::runs::add_origin;
 use crate::report::{Block, Facts, Report};
 use crate::result::{Machine, Target};
@@ -200,8 +201,9 @@ impl<F: Found> Outcome<F> {
             details,
         } = &origin.target;
         let title = format!(
-            "kontiki-load {}: {program} {version}, {members} members",
-            F::NAME
+            "kontiki-load {}: {program} {version}, {}",
+            F::NAME,
+            counted(u64::from(*members), "member")
         );
         let mut facts = Facts::default();
         facts.add_all(details.iter().chain(&origin.parameters));

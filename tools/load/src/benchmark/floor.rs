@@ -24,8 +24,11 @@ pub(super) enum Part {
 }
 
 impl<'a> Floor<'a> {
-    /// Returns `None` unless the links and syncs of all voters are known.
+    /// Returns `None` if a put has failed, or unless the links and syncs of all voters are known.
     pub(super) fn of(benchmark: &'a Benchmark, run: &'a RunResult) -> Option<Floor<'a>> {
+        if run.errors() > 0 {
+            return None;
+        }
         let leader = &run.members.iter().find(|it| it.role == "leader")?.name;
         let to_leader = |link: &&Link| link.to == *leader && link.is_from_client;
         let clients = Vec::from_iter(benchmark.links.iter().filter(to_leader));
@@ -71,11 +74,9 @@ impl<'a> Floor<'a> {
     }
 }
 
-/// Returns the median of a member's syncs, or their mean if it tells no more.
+/// Returns the median of a member's syncs. Their mean is no substitute: it may exceed the latency of a whole put.
 pub(super) fn sync_ns(member: &MemberResult) -> Option<u64> {
-    let mean_ns = Some(member.mean(|reading| reading.sync_mean_ns)).filter(|ns| ns.is_finite());
-    let median_ns = member.syncs.as_ref().map(|all| all.summary().p50_ns);
-    median_ns.or(mean_ns.map(|ns| ns as u64))
+    Some(member.syncs.as_ref()?.summary().p50_ns)
 }
 
 #[cfg(test)]

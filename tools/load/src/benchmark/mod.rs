@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use kontiki_client::in_parallel;
+use kontiki_harness::messages::{DeleteRangeRequest, DeleteRangeResponse};
 
 pub use self::report::{Benchmark, Link, Preflight};
 use self::site::Site;
@@ -31,11 +32,14 @@ use crate::report::pairs::distinct;
 use crate::report::{Facts, Unit};
 use crate::run::{self, RunError, RunSpec, Survey, whole_ns};
 use crate::shape::{RATE_MAX, RampSpec, Shape};
+use crate::wire::Method;
+use crate::workload::messages::prefix_end;
 use crate::workload::{PREFIX_DEFAULT, WorkloadSpec};
 
 /// Directory of the results, unless a flag names another place.
 pub(crate) const OUT_DEFAULT: &str = "kontiki-benchmark";
 
+const RATE_DEFAULT: f64 = 500.0;
 const CALL_TIME_MAX: Duration = Duration::from_secs(5);
 /// Time limit of a put. It also limits how long a rate that does not hold outlasts its plan.
 const PUT_TIME_MAX: Duration = Duration::from_secs(2);
@@ -58,9 +62,9 @@ pub struct Spec {
     /// Inventory of `kontiki deploy`. Without one, loads the cluster of the connection flags, and measures no hosts.
     #[arg(conflicts_with_all = ["endpoints", "discovery_srv", "cacert", "cert", "key_file", "login", "password"])]
     inventory: Option<PathBuf>,
-    /// First rate of puts per second. It doubles until one does not hold.
-    #[arg(long, default_value_t = 500.0)]
-    rate: f64,
+    /// First rate of puts per second. It doubles until one does not hold [default: 500, or a lower --rate-max].
+    #[arg(long)]
+    rate: Option<f64>,
     /// Rate that is never exceeded.
     #[arg(long, value_name = "RATE")]
     rate_max: Option<f64>,
@@ -77,7 +81,7 @@ pub struct Spec {
     #[arg(long, default_value_t = 1)]
     threads: usize,
     /// Makes the load on this machine, although the inventory has client hosts.
-    #[arg(long, requires = "inventory")]
+    #[arg(long)]
     from_here: bool,
     /// Path of kontiki [default: beside this program, or in PATH].
     #[arg(long, value_name = "PATH")]
@@ -92,18 +96,10 @@ pub struct Spec {
     #[arg(long, help_heading = "Flags that disturb applications")]
     push_out_history: bool,
     /// Has preflight measure the disks, one host at a time. That slows the syncs of its member.
-    #[arg(
-        long,
-        requires = "inventory",
-        help_heading = "Flags that disturb applications"
-    )]
+    #[arg(long, help_heading = "Flags that disturb applications")]
     load_disks: bool,
     /// Kills the leader once and freezes it once, and measures the failovers.
-    #[arg(
-        long,
-        requires = "inventory",
-        help_heading = "Flags that disturb applications"
-    )]
+    #[arg(long, help_heading = "Flags that disturb applications")]
     fail_leader: bool,
     #[command(flatten)]
     connect: ConnectFlags,
@@ -128,12 +124,23 @@ pub(crate) struct Prepared<'a> {
 }
 
 impl Spec {
+    fn rate(&self) -> f64 {
+        let default = RATE_DEFAULT.min(self.rate_max.unwrap_or(RATE_MAX));
+        self.rate.unwrap_or(default)
+    }
+
     fn check(&self) -> Result<(), Failure> {
-        check_rate(self.rate)?;
+        // clap waives `requires` beside a flag that conflicts with the inventory.
+        if self.inventory.is_none() && (self.load_disks || self.fail_leader) {
+            return Err(
+                "--load-disks and --fail-leader need an inventory, which names the hosts".into(),
+            );
+        }
+        self.rate.map(check_rate).transpose()?;
         within(
             "--rate-max",
             self.rate_max.unwrap_or(RATE_MAX),
-            self.rate..=RATE_MAX,
+            self.rate.unwrap_or(1.0)..=RATE_MAX,
         )?;
         at_least("--p99-max", self.p99_max, Duration::from_micros(1))?;
         within(
@@ -170,7 +177,7 @@ impl<'a> Prepared<'a> {
             reads_metrics: true,
             threads: spec.threads,
             timeout: PUT_TIME_MAX,
-            ..RunSpec::new(Vec::new(), workload, Shape::steady(spec.rate))
+            ..RunSpec::new(Vec::new(), workload, Shape::steady(spec.rate()))
         };
         let mut prepared = Prepared {
             spec,
@@ -189,6 +196,8 @@ impl<'a> Prepared<'a> {
         prepared.survey.keep_voters()?;
         let voters = prepared.survey.up.iter();
         prepared.load.endpoints = voters.map(|it| it.endpoint.clone()).collect();
+        prepared.connect.keep(&prepared.load.endpoints);
+        prepared.check_permission()?;
         prepared.check_hosts()?;
         prepared.start_generators()?;
         Ok(prepared)
@@ -213,7 +222,7 @@ impl<'a> Prepared<'a> {
     ) -> Result<Option<Running<'f>>, Failure> {
         let spec = self.spec;
         let [first, highest] =
-            [spec.rate, spec.rate_max.unwrap_or(0.0)].map(|it| Unit::PerSecond.format(it));
+            [spec.rate(), spec.rate_max.unwrap_or(0.0)].map(|it| Unit::PerSecond.format(it));
         let highest = spec
             .rate_max
             .map_or(String::new(), |_| format!(", or it reaches {highest}"));
@@ -357,7 +366,7 @@ impl<'a> Prepared<'a> {
         let other_bytes = 2 * KEYS * put_bytes(KEY_BYTES as u64) + probes * put_bytes(PROBE_BYTES);
         self.puts_max = self.bytes_max.saturating_sub(other_bytes)
             / put_bytes((KEY_BYTES + spec.value_size) as u64);
-        if allowance::step_time(self.puts_max, spec.rate, spec.duration).is_none() {
+        if allowance::step_time(self.puts_max, spec.rate(), spec.duration).is_none() {
             let room = Unit::Bytes.format(self.bytes_max as f64);
             let remedy = match spec.fail_leader {
                 true => "compact the cluster, raise its quota, or omit --fail-leader",
@@ -369,6 +378,25 @@ impl<'a> Prepared<'a> {
             .into());
         }
         Ok(())
+    }
+
+    /// Deletes the new prefix, which is empty. That changes nothing, and needs the permission of the puts and of their deletion.
+    fn check_permission(&self) -> Result<(), Failure> {
+        let (load, prefix) = (&self.load, &self.load.workload.keys.prefix);
+        let request = DeleteRangeRequest {
+            range_end: prefix_end(prefix).into(),
+            key: prefix.clone().into(),
+            prev_kv: false,
+        };
+        let called = (load.access).call::<DeleteRangeResponse>(
+            &load.endpoints[0],
+            Method::DeleteRange,
+            &request,
+            CALL_TIME_MAX,
+        );
+        called.map(drop).map_err(|error| {
+            format!("cannot write: {error}; the cluster needs a leader, and the user must be allowed to write below {PREFIX_DEFAULT}").into()
+        })
     }
 
     /// Runs the checks of preflight, and measures the links between the members.
@@ -453,7 +481,7 @@ impl<'a> Prepared<'a> {
     fn load_rates(&self, found: &mut Benchmark, stop: &Arc<AtomicBool>) -> Result<(), Failure> {
         let spec = self.spec;
         let ramp = RampSpec {
-            start_rate: spec.rate,
+            start_rate: spec.rate(),
             rate_max: spec.rate_max.unwrap_or(RATE_MAX),
             growth: 2.0,
             precision: 0.1,
@@ -477,7 +505,8 @@ impl<'a> Prepared<'a> {
                 None => Some("the limit of writes. With --compact, higher rates have room".into()),
                 Some(_) => None,
             };
-            let Some(step_time) = step_time.filter(|_| found.limit.is_none() && rate >= spec.rate)
+            let Some(step_time) =
+                step_time.filter(|_| found.limit.is_none() && rate >= spec.rate())
             else {
                 return Ok(None);
             };

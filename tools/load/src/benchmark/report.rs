@@ -10,6 +10,9 @@ use crate::report::number::{counted, time};
 use crate::report::{Block, Chart, Report, Table, Unit, csv, runs};
 use crate::result::{FORMAT_VERSION, MemberResult, RunResult};
 
+const NO_FLOOR: &str = "The floor of the hardware is unknown. It needs a first rate without errors, the links between the \
+                        members, and the single syncs that Kontiki 0.4.0 and later record.";
+
 /// Its file is also a result of runs, for `report` and `--baseline`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Benchmark {
@@ -63,7 +66,9 @@ impl Found for Benchmark {
         let Some((run, p50_ns)) = self.typical() else {
             return "No put has succeeded".to_owned();
         };
-        let mut text = format!("A put takes {} at p50", time(p50_ns));
+        let has_leader = run.members.iter().any(|it| it.role == "leader");
+        let place = if has_leader { " to the leader" } else { "" };
+        let mut text = format!("A put{place} takes {} at p50", time(p50_ns));
         if let Some(floor) = Floor::of(self, run) {
             let factor = p50_ns as f64 / floor.total_ns() as f64;
             text += &format!(
@@ -84,10 +89,11 @@ impl Found for Benchmark {
 
     fn opening(&self) -> Vec<Block> {
         let mut blocks = Vec::new();
-        if let Some((run, p50_ns)) = self.typical()
-            && let Some(floor) = Floor::of(self, run)
-        {
-            blocks.extend(self.compare(&floor, run, p50_ns));
+        if let Some((run, p50_ns)) = self.typical() {
+            match Floor::of(self, run) {
+                Some(floor) => blocks.extend(self.compare(&floor, run, p50_ns)),
+                None => blocks.push(Block::Text(NO_FLOOR.to_owned())),
+            }
         }
         // The outcome tells of an early end.
         let is_doubt =
@@ -158,10 +164,11 @@ impl Found for Benchmark {
         for section in sections {
             report.push(section.heading, section.blocks);
         }
+        report.make_room(&["Members"]);
     }
 
     fn csv(&self) -> String {
-        csv::operations(&self.runs)
+        csv::steps(self.runs.last().map_or(&[], |run| &run.steps))
     }
 }
 
@@ -191,9 +198,11 @@ impl Benchmark {
         let advice = match largest {
             Part::ClientLink => "the network between clients and members. Move the clients closer to the leader".to_owned(),
             Part::PeerLink => "the network between the members. Move a majority closer together".to_owned(),
-            Part::Sync => format!(
-                "the disks, beginning with that of {member}. Use SSDs with power-loss protection; with --load-disks, preflight compares the write modes"
-            ),
+            Part::Sync => {
+                let has_modes = self.preflights.iter().any(|it| it.output.contains("write mode"));
+                let when = if has_modes { "In the report, each host's preflight" } else { "With --load-disks, preflight" };
+                format!("the disks. A majority needs SSDs with power-loss protection. {when} names the fastest write mode")
+            }
             Part::Rest => match self.preflights.iter().map(Preflight::warning_count).sum() {
                 0 => "the time in which threads wake and work. Give members and clients fast CPUs of their own".to_owned(),
                 count => format!(
@@ -224,7 +233,7 @@ impl Benchmark {
         [
             Block::Text(format!("Improve first: {advice}.")),
             Block::Chart(Chart::Bars(chart)),
-            table.block(),
+            table.whole().block(),
         ]
     }
 

@@ -140,6 +140,7 @@ pub(super) fn json_of<T: serde::de::DeserializeOwned>(command: &mut Command) -> 
             true => {
                 format!("{program} is older than this program; name a newer one with --kontiki")
             }
+            false if errors.is_empty() => format!("{program} has failed ({})", output.status),
             false => errors.replace(char::is_control, " "),
         });
     }

@@ -5,7 +5,7 @@
 
 use serde_json::Value;
 
-use crate::result::{OpResult, RunResult, Summary};
+use crate::result::{OpResult, RampStep, RunResult, Summary};
 
 /// Columns that identify the run of a row.
 const RUN: &str = "run,label,point,side,pair,operation";
@@ -63,6 +63,22 @@ pub fn intervals(runs: &[RunResult]) -> String {
                 push_row(&mut text, &fields);
             }
         }
+    }
+    text
+}
+
+/// Formats one row for each rate of a search, in the order of their trial.
+pub(crate) fn steps(steps: &[RampStep]) -> String {
+    let mut text = format!("offered_per_second,achieved_per_second,held,{LATENCY}\n");
+    for step in steps {
+        let all = step.latency.summary();
+        let fields = [
+            format!("{:.2}", step.offered_per_second),
+            format!("{:.2}", step.achieved_per_second),
+            step.held.to_string(),
+            latency(all.count, all),
+        ];
+        push_row(&mut text, &fields);
     }
     text
 }

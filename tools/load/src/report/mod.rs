@@ -117,7 +117,7 @@ impl Report {
     }
 
     /// Takes these sections out of the summary in turn, until it fits the screen without cut tables.
-    fn make_room(&mut self, headings: &[&str]) {
+    pub(crate) fn make_room(&mut self, headings: &[&str]) {
         for heading in headings {
             if !screen::fits(self)
                 && let Some(section) = self

@@ -16,6 +16,8 @@ pub struct Table {
     headings: Vec<Heading>,
     /// One cell for each heading.
     rows: Vec<Vec<Cell>>,
+    /// Set if a summary must show all rows.
+    stays_whole: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -115,6 +117,12 @@ impl<'a, T> Columns<'a, T> {
         self.number(name, |item| unit.format(of(item)))
     }
 
+    /// Marks rows that make sense only together.
+    pub(crate) fn whole(mut self) -> Self {
+        self.table.stays_whole = true;
+        self
+    }
+
     pub fn block(self) -> Block {
         Block::Table(self.table)
     }
@@ -134,6 +142,7 @@ impl Table {
     pub fn of<T>(items: &[T]) -> Columns<'_, T> {
         let table = Table {
             headings: Vec::new(),
+            stays_whole: false,
             rows: vec![Vec::new(); items.len()],
         };
         Columns { items, table }
@@ -165,7 +174,7 @@ impl Table {
     pub(super) fn cut(&self, rows_max: usize, columns_max: usize) -> String {
         let mut table = self.clone();
         // The line about missing rows takes the room of one.
-        if self.rows.len() > rows_max + 1 {
+        if self.rows.len() > rows_max + 1 && !self.stays_whole {
             table.rows.truncate(rows_max);
         }
         let width = table

@@ -10,7 +10,7 @@ use kontiki_load::result::ResultFile;
 use kontiki_stalls::Class;
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{Cluster, contains, exits};
+use super::{Cluster, PASSWORD, contains, exits};
 
 /// Stand-in for ssh. Each host is a directory. Its generator has no variable of the cluster, and holds the file `lock`.
 const SSH: &str = r#"while [ "$1" != -- ]; do shift; done
@@ -203,6 +203,7 @@ fn benchmark_keeps_to_its_limits() {
         "is at least",
         "ended at the limit of writes",
         "Improve first",
+        "above the floor",
     ] {
         contains(&text, part);
     }
@@ -212,7 +213,10 @@ fn benchmark_keeps_to_its_limits() {
         exits(0, &mut cluster.kontiki("ctl get old --rev 2")),
         "old\n1\n"
     );
-    assert!(result(&cluster).runs[1].steps.len() > 1);
+    let rate_count = result(&cluster).runs[1].steps.len();
+    assert!(rate_count > 1);
+    let rows = cluster.read("kontiki-benchmark/raw.csv");
+    assert_eq!(rows.lines().count(), 1 + rate_count);
     let again = exits(0, &mut cluster.load("report kontiki-benchmark --verbose"));
     assert_eq!(again, cluster.read("kontiki-benchmark/summary.txt"));
 
@@ -268,8 +272,27 @@ fn benchmark_spares_the_history() {
     );
     exits(
         0,
-        &mut benchmark(&etcd, "--yes --push-out-history --rate 20 --rate-max 20"),
+        &mut benchmark(&etcd, "--yes --push-out-history --rate-max 20"),
     );
     let report = etcd.read("kontiki-benchmark/summary.txt");
-    assert!(report.contains("A put takes") && !report.contains("Where the time goes"));
+    contains(&report, "The floor of the hardware is unknown");
+    assert!(
+        report.contains("A put to the leader takes") && !report.contains("Where the time goes")
+    );
+}
+
+/// Goal: a flag that needs an inventory, and a user that may not write, are rejected before the plan.
+#[test]
+fn benchmark_checks_first() {
+    let mut cluster = Cluster::start_secure(1);
+    for flag in ["--fail-leader", "--load-disks"] {
+        let mut command = benchmark(&cluster, &format!("--yes --endpoints 127.0.0.1:1 {flag}"));
+        contains(&exits(1, &mut command), "need an inventory");
+    }
+    let mut add = cluster.kontiki("ctl user add bob --new-user-password");
+    exits(0, add.arg(PASSWORD));
+    cluster.variables.push(("ETCDCTL_USER", "bob".into()));
+    let text = exits(1, &mut benchmark(&cluster, "--yes"));
+    contains(&text, "must be allowed to write");
+    assert!(!text.contains("Target"), "{text}");
 }
