@@ -78,6 +78,9 @@ impl Found for Benchmark {
         }
         let last = self.runs.last().expect("there is a run");
         let bound = time(last.p99_max_ns.unwrap_or(0));
+        if last.steps.is_empty() {
+            return text;
+        }
         if !last.steps.iter().any(|step| step.held) {
             return format!("{text}. No rate has kept p99 below {bound}");
         }
