@@ -1,7 +1,7 @@
 //! `kontiki-load benchmark`: measures a deployed cluster and its hosts, and writes one report.
 //!
-//! The cluster may be in production. So [`Prepared::new`] changes nothing, and finds every wrong host and missing program before
-//! the user is asked. Must never compact, fail a member or load a disk without the flag for it, nor exceed its [`allowance`].
+//! The cluster may be in production. So `Prepared::new` changes nothing, and finds every wrong host and missing program before
+//! the user is asked. Must never compact, fail a member or load a disk without the flag for it, nor exceed its allowance.
 
 mod allowance;
 mod floor;
