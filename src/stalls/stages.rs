@@ -1,4 +1,4 @@
-//! Where the time of typical requests goes.
+//! Stages of typical requests, and the time that each stage takes.
 //!
 //! A member keeps a real call for each range of latencies, with the number of calls that it stands for. The percentiles of
 //! single stages would not add up. So a reader averages the whole calls around a percentile.

@@ -43,8 +43,7 @@ pub(crate) struct StagedCommit {
     pub(crate) extent: Extent,
     /// Last index of the log after these records.
     pub(crate) placed_index: Index,
-    /// The same, lowered by records that were staged later: the highest index that becomes durable with this commit and
-    /// still counts.
+    /// Highest index that this commit makes durable: `placed_index`, or less if a later truncation has voided entries.
     pub(crate) durable_index: Index,
     pub(crate) is_seal: bool,
 }

@@ -55,7 +55,7 @@ impl FlagValues {
             .collect()
     }
 
-    /// They do not tell which security checks are off.
+    /// Returns the flags and values that may be published. None of them tells which security checks are off.
     fn texts(&self) -> impl Iterator<Item = (&'static str, String)> {
         FLAGS.iter().filter_map(|flag| {
             let is_hidden = matches!(flag.group, Group::Member | Group::Security)

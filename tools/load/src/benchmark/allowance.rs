@@ -1,4 +1,4 @@
-//! What a benchmark may write into a cluster that is in use. Pure. Whatever the metrics do not tell is taken for the worst.
+//! Limits of a benchmark's writes to a cluster that is in use. Pure. Without the metrics of the quota, no write is allowed.
 
 use std::time::Duration;
 

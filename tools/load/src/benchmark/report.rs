@@ -13,7 +13,7 @@ use crate::result::{FORMAT_VERSION, MemberResult, RunResult};
 const NO_FLOOR: &str = "The floor of the hardware is unknown. It needs a first rate without errors, the links between the \
                         members, and the single syncs that Kontiki 0.4.0 and later record.";
 
-/// Its file is also a result of runs, for `report` and `--baseline`.
+/// Findings of a benchmark. `report` and `--baseline` can also read its file as a result of ordinary runs.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Benchmark {
     /// The lowest rate, and the highest that held. The last run has the steps of all rates.
