@@ -102,7 +102,7 @@ pub fn is_renewal(message: &PeerMessage) -> bool {
 /// Messages that share a bound on one connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
-    /// Consensus. Overtakes the other classes.
+    /// Consensus. Overtakes the other classes, but takes turns with renewals.
     Consensus,
     /// Forwarded requests and their responses.
     Client,
@@ -117,6 +117,8 @@ pub struct PeerQueue {
     client_bytes_max: usize,
     /// Bytes of all messages but renewals.
     backlog_bytes: usize,
+    /// Whether the last message that left was one of consensus.
+    follows_consensus: bool,
 }
 
 impl Default for PeerQueue {
@@ -139,6 +141,7 @@ impl PeerQueue {
             others: Queue::default(),
             client_bytes_max,
             backlog_bytes: 0,
+            follows_consensus: false,
         }
     }
 
@@ -170,11 +173,15 @@ impl PeerQueue {
         true
     }
 
-    /// Returns the next message, consensus first.
+    /// Returns the next message, consensus first. A renewal waits for only one such message, because the heartbeats of
+    /// reads can fill a narrow link for good.
     pub fn pop(&mut self) -> Option<PeerMessage> {
-        let queue = match self.consensus.messages.is_empty() {
-            true => &mut self.others,
-            false => &mut self.consensus,
+        let first_other = self.others.messages.front();
+        let yields = self.follows_consensus && first_other.is_some_and(|it| is_renewal(&it.0));
+        self.follows_consensus = !yields && !self.consensus.messages.is_empty();
+        let queue = match self.follows_consensus {
+            true => &mut self.consensus,
+            false => &mut self.others,
         };
         let (message, size_bytes) = queue.messages.pop_front()?;
         queue.size_bytes -= size_bytes;
@@ -289,16 +296,32 @@ mod tests {
         }
     }
 
-    /// Goal: renewals beyond the room of the prompt path never queue behind a backlog.
-    #[test]
-    fn renewals_avoid_a_backlog() {
-        let renewal = PeerMessage::Forward {
+    fn renewal() -> PeerMessage {
+        PeerMessage::Forward {
             request: 0,
             patience: Default::default(),
             term: None,
             user: None,
             body: WriteRequest::Lease(LeaseRequest::KeepAlive(Vec::new())),
-        };
+        }
+    }
+
+    /// Goal: while both wait, neither consensus nor renewals starve the other.
+    #[test]
+    fn renewals_take_turns_with_consensus() {
+        let mut waiting = PeerQueue::default();
+        for _ in 0..3 {
+            assert!(waiting.push(Class::Client, renewal()));
+            assert!(waiting.push(Class::Consensus, consensus()));
+        }
+        let sent = std::iter::from_fn(|| waiting.pop()).map(|message| is_renewal(&message));
+        assert_eq!(Vec::from_iter(sent), [false, true].repeat(3));
+    }
+
+    /// Goal: renewals beyond the room of the prompt path never queue behind a backlog.
+    #[test]
+    fn renewals_avoid_a_backlog() {
+        let renewal = renewal();
         let (mut prompt, mut ordered) = (PeerQueue::default(), PeerQueue::default());
         while path_of(&renewal, &prompt, &ordered).0 == Path::Prompt {
             assert!(prompt.push(Class::Client, renewal.clone()));
