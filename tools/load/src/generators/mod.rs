@@ -189,12 +189,14 @@ fn fault_of(run: &RunResult, spec: &RunSpec, start_delay: Duration) -> Option<St
     let late_max = START_DELAY_MAX.max(run.duration.mul_f64(LATE_SHARE_MAX));
     if start_delay > late_max {
         Some(format!(
-            "was late: it started {} after the first",
+            "{}: it started {} after the first",
+            Generator::LATE,
             time(whole_ns(start_delay))
         ))
     } else if host.pauses.total_ns > whole_ns(late_max) {
         Some(format!(
-            "was late: it stood still for {}",
+            "{}: it stood still for {}",
+            Generator::LATE,
             time(host.pauses.total_ns)
         ))
     } else if busy > BUSY_SHARE_MAX && !spec.spins {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{Latency, Machine, Packed, RunResult};
+use crate::run::whole_ns;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Generator {
@@ -24,6 +25,9 @@ pub struct Generator {
 }
 
 impl Generator {
+    /// First words of the fault of a generator that started late or stood still.
+    pub(crate) const LATE: &str = "was late";
+
     pub(crate) fn of(
         name: &str,
         run: Option<&RunResult>,
@@ -37,8 +41,12 @@ impl Generator {
             rate_per_second: run.map_or(0.0, RunResult::rate_per_second),
             latency: run.map_or_else(Latency::new, RunResult::latency).pack(),
             cpu_share: cpu_share.filter(|share| share.is_finite()),
-            start_delay_ns: start_delay.map(|delay| delay.as_nanos() as u64),
+            start_delay_ns: start_delay.map(whole_ns),
             fault,
         }
+    }
+
+    pub(crate) fn was_late(&self) -> bool {
+        (self.fault.as_ref()).is_some_and(|fault| fault.starts_with(Generator::LATE))
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::{RunError, RunSpec, run, whole_ns};
 use crate::output::note;
 use crate::progress::time_left;
-use crate::result::{Latency, OpResult, RampStep, RunResult};
+use crate::result::{Generator, Latency, OpResult, RampStep, RunResult};
 use crate::shape::{Ramp, RampSpec};
 use crate::workload::Kind;
 
@@ -30,7 +30,7 @@ pub(crate) fn search(
     let mut search = Ramp::new(ramp);
     let mut steps = Vec::new();
     let mut best: Option<RunResult> = None;
-    let (mut last, mut failure) = (None, None);
+    let (mut last, mut failure, mut repeated_rate) = (None, None, None);
     while let Some(rate) = search.next_rate() {
         let (result, spec) = match measure(rate) {
             Ok(Some(measured)) => measured,
@@ -41,7 +41,19 @@ pub(crate) fn search(
                 break;
             }
         };
-        // Such a step says nothing about the servers.
+        // Such a step says nothing about the servers. A virtual machine may pause at any time, so one repeat is worth it.
+        if result.generators.iter().any(Generator::was_late)
+            && !stop.load(Ordering::Relaxed)
+            && repeated_rate.replace(rate) != Some(rate)
+        {
+            if shows_progress {
+                note(format_args!(
+                    "{rate:>10.0}/s offered, but a generator was late; repeating"
+                ));
+            }
+            last = Some(result);
+            continue;
+        }
         if result.generators.iter().any(|it| it.fault.is_some()) {
             failure = result
                 .partial
@@ -138,6 +150,40 @@ fn tail_factor(result: &RunResult, asked: Duration, p99_max: Duration) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::shape::Shape;
+    use crate::workload::WorkloadSpec;
+
+    /// Goal: a search repeats a rate once after a late generator, and ends at any other fault of one.
+    #[test]
+    fn repeats_a_rate_after_a_late_generator() {
+        let check = |faults: &[Option<&str>], expected: &[f64]| {
+            let ramp = RampSpec {
+                start_rate: 100.0,
+                rate_max: 200.0,
+                growth: 2.0,
+                precision: 0.1,
+                p99_max: Duration::from_secs(1),
+            };
+            let mut rates = Vec::new();
+            let measure = |rate| {
+                let workload = WorkloadSpec::puts("k", 1, 1, 1);
+                let spec = RunSpec::new(Vec::new(), workload, Shape::steady(rate));
+                let (mut run, mut puts) = (RunResult::begin(""), OpResult::new(Kind::Put.name()));
+                (0..rate as u64).for_each(|_| puts.latency.record_ns(1_000));
+                (run.duration, run.operations) = (Duration::from_secs(1), vec![puts]);
+                let fault = faults[rates.len()].map(str::to_owned);
+                run.generators = vec![Generator::of("host", None, None, fault)];
+                rates.push(rate);
+                Ok(Some((run, spec)))
+            };
+            search(ramp, false, &AtomicBool::new(false), measure).expect("a rate was tried");
+            assert_eq!(rates, expected);
+        };
+        let late = Some(Generator::LATE);
+        check(&[late, None, late, None], &[100.0, 100.0, 200.0, 200.0]);
+        check(&[late, late], &[100.0, 100.0]);
+        check(&[Some("was saturated")], &[100.0]);
+    }
 
     /// Goal: neither the number nor the speed of events makes a ramp believe that requests were answered in time.
     #[test]
