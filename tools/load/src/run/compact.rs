@@ -107,12 +107,7 @@ pub(super) fn during(
         let (running, end) = mpsc::sync_channel(0);
         let compactor = scope.spawn(move || {
             let wanted = |endpoint: &Endpoint| {
-                let status: StatusResponse =
-                    access.call(endpoint, Method::Status, &(), PATIENCE)?;
-                Ok(std::mem::replace(
-                    &mut previous,
-                    status.header.unwrap_or_default().revision,
-                ))
+                revision_at(endpoint, access).map(|now| std::mem::replace(&mut previous, now))
             };
             let mut compactions = compact_regularly(&endpoints, access, every, wanted, &end);
             if compactions.done == 0 {
@@ -142,9 +137,12 @@ pub(super) fn during(
 
 /// Discards all history, and waits until its space is free.
 pub(crate) fn compact_all(endpoint: &Endpoint, access: &Access) -> Result<(), CallError> {
+    request(endpoint, access, revision_at(endpoint, access)?, true)
+}
+
+fn revision_at(endpoint: &Endpoint, access: &Access) -> Result<i64, CallError> {
     let status: StatusResponse = access.call(endpoint, Method::Status, &(), PATIENCE)?;
-    let revision = status.header.unwrap_or_default().revision;
-    request(endpoint, access, revision, true)
+    Ok(status.header.unwrap_or_default().revision)
 }
 
 fn compact(endpoint: &Endpoint, access: &Access, revision: i64) -> Result<(), CallError> {

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use kontiki_harness::messages::compare::{CompareTarget, TargetUnion};
 use kontiki_harness::messages::watch_request::RequestUnion;
 use kontiki_harness::messages::{
-    Compare, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest,
-    request_op,
+    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    WatchCreateRequest, WatchRequest, request_op,
 };
 
 use super::Kind;
@@ -69,6 +69,14 @@ pub(crate) fn prefix_end(prefix: &str) -> Vec<u8> {
     match prefix.as_bytes() {
         [front @ .., last] => [front, &[last + 1]].concat(),
         [] => vec![0],
+    }
+}
+
+pub(crate) fn delete_prefix(prefix: &str) -> DeleteRangeRequest {
+    DeleteRangeRequest {
+        key: Bytes::copy_from_slice(prefix.as_bytes()),
+        range_end: prefix_end(prefix).into(),
+        prev_kv: false,
     }
 }
 

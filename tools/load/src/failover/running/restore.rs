@@ -7,8 +7,8 @@ use std::cell::Cell;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use kontiki_harness::messages::DeleteRangeResponse;
 use kontiki_harness::messages::pb::kontiki::{SetTimeoutsRequest, TimeoutPolicy, TimeoutsResponse};
-use kontiki_harness::messages::{DeleteRangeRequest, DeleteRangeResponse};
 
 use super::{CALL_TIME_MAX, Guard, POLL_INTERVAL, timeouts};
 use crate::cluster::AGREE_TIME_MAX;
@@ -16,7 +16,7 @@ use crate::connect::ConnectFlags;
 use crate::flags::Failure;
 use crate::wire::{Access, Endpoint, Method};
 use crate::workload::PREFIX_DEFAULT;
-use crate::workload::messages::prefix_end;
+use crate::workload::messages::delete_prefix;
 
 /// After a kill, generators on other hosts may put for some seconds more. The deletion is repeated until it finds nothing.
 const LATE_PUTS_PAUSE: Duration = Duration::from_millis(300);
@@ -78,7 +78,7 @@ impl Restore {
                 Ok(())
             })?;
         }
-        (self.prefix.clone()).map_or(Ok(()), |prefix| delete_keys(&endpoints, &access, prefix))
+        (self.prefix.as_deref()).map_or(Ok(()), |prefix| delete_keys(&endpoints, &access, prefix))
     }
 }
 
@@ -121,12 +121,8 @@ fn policy(text: &str) -> Result<TimeoutPolicy, &'static str> {
     parse().ok_or("expected KIND,HEARTBEAT,ELECTION")
 }
 
-fn delete_keys(endpoints: &[Endpoint], access: &Access, prefix: String) -> Result<(), Failure> {
-    let request = DeleteRangeRequest {
-        range_end: prefix_end(&prefix).into(),
-        key: prefix.into(),
-        prev_kv: false,
-    };
+fn delete_keys(endpoints: &[Endpoint], access: &Access, prefix: &str) -> Result<(), Failure> {
+    let request = delete_prefix(prefix);
     let has_deleted = Cell::new(false);
     let delete = |endpoint: &Endpoint| {
         let response: DeleteRangeResponse =

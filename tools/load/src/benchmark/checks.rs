@@ -1,0 +1,217 @@
+//! Checks of the cluster, its hosts and the generators, before the user sees the plan. Must never change a key.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use kontiki_client::in_parallel;
+use kontiki_harness::messages::DeleteRangeResponse;
+
+use super::site::{self, Site};
+use super::{CALL_TIME_MAX, KEY_BYTES, KEYS, Link, Prepared, THIS_MACHINE, allowance, preflight};
+use crate::flags::Failure;
+use crate::generators::{GENERATORS_MAX, Generators, Place, Session};
+use crate::report::Unit;
+use crate::run;
+use crate::wire::Method;
+use crate::workload::PREFIX_DEFAULT;
+use crate::workload::messages::delete_prefix;
+
+/// Connections of each thread to each member.
+const CONNECTIONS: usize = 4;
+/// Size of a probe of the failovers, with its key.
+const PROBE_BYTES: u64 = 320;
+
+impl Prepared<'_> {
+    /// Runs all checks, and completes the plan with their findings.
+    pub(super) fn check(&mut self) -> Result<(), Failure> {
+        self.check_members()?;
+        self.check_room()?;
+        self.survey.keep_voters()?;
+        let voters = self.survey.up.iter();
+        self.load.endpoints = voters.map(|it| it.endpoint.clone()).collect();
+        self.connect.keep(&self.load.endpoints);
+        self.check_permission()?;
+        self.check_hosts()?;
+        self.start_generators()
+    }
+
+    /// Fails unless all members respond, under the names of the inventory.
+    fn check_members(&self) -> Result<(), Failure> {
+        let survey = &self.survey;
+        if let Some(why) = survey.down.first() {
+            return Err(
+                format!("{why}; a benchmark needs a cluster in which all members serve").into(),
+            );
+        }
+        if let Some(endpoint) = survey.relay() {
+            return Err(format!(
+                "{endpoint} passes requests on to another cluster; finish the migration first"
+            )
+            .into());
+        }
+        let hosts = self.site.iter().flat_map(|site| &site.members);
+        if let Some((host, found)) = hosts
+            .zip(&survey.up)
+            .find(|(host, found)| host.name != found.name)
+        {
+            let (endpoint, name) = (&found.endpoint, &host.name);
+            return Err(format!(
+                "{endpoint} is the member {:?}, and not {name}; check the inventory",
+                found.name
+            )
+            .into());
+        }
+        Ok(())
+    }
+
+    /// Finds the limit of writes, and checks that the load takes no history away.
+    fn check_room(&mut self) -> Result<(), Failure> {
+        let spec = self.spec;
+        self.bytes_max = u64::MAX;
+        for member in &self.survey.up {
+            let (name, page) = (&member.name, self.load.access.metrics(&member.endpoint));
+            let bytes_max = page.as_ref().and_then(allowance::bytes_max).ok_or_else(|| {
+                format!("cannot read the free quota in the metrics of {name}; use `kontiki-load put`, whose writes you limit yourself")
+            })?;
+            self.bytes_max = self.bytes_max.min(bytes_max);
+            let doubt = match page.as_ref().and_then(allowance::compacts_by_revision) {
+                Some(false) => continue,
+                _ if spec.push_out_history || spec.compact => continue,
+                Some(true) => "compacts by revision, so the puts would",
+                None => "does not tell whether it compacts by revision. If it does, the puts",
+            };
+            return Err(format!("{name} {doubt} push out the history of all other keys; to accept that, add --push-out-history").into());
+        }
+        if spec.compact {
+            run::check_compaction(&self.load, &self.survey, "--compact")?;
+        }
+        let put_bytes = |size_bytes| allowance::put_bytes(&self.survey.target.program, size_bytes);
+        let probes =
+            self.failover_spec().map_or(0, |it| it.puts_max()) * self.survey.up.len() as u64;
+        // Each key is also created and deleted.
+        let other_bytes = 2 * KEYS * put_bytes(KEY_BYTES as u64) + probes * put_bytes(PROBE_BYTES);
+        self.puts_max = self.bytes_max.saturating_sub(other_bytes)
+            / put_bytes((KEY_BYTES + spec.value_size) as u64);
+        if allowance::step_time(self.puts_max, spec.rate(), spec.duration).is_none() {
+            let room = Unit::Bytes.format(self.bytes_max as f64);
+            let remedy = match spec.fail_leader {
+                true => "compact the cluster, raise its quota, or omit --fail-leader",
+                false => "compact the cluster, or lower --rate or --value-size",
+            };
+            return Err(format!(
+                "a tenth of the free quota and budget is {room}, which is too little; {remedy}"
+            )
+            .into());
+        }
+        Ok(())
+    }
+
+    /// Deletes the new prefix, which is empty. That changes nothing, and needs the permission of the puts and of their deletion.
+    fn check_permission(&self) -> Result<(), Failure> {
+        let (load, prefix) = (&self.load, &self.load.workload.keys.prefix);
+        let called = (load.access).call::<DeleteRangeResponse>(
+            &load.endpoints[0],
+            Method::DeleteRange,
+            &delete_prefix(prefix),
+            CALL_TIME_MAX,
+        );
+        called.map(drop).map_err(|error| {
+            format!("cannot write: {error}; the cluster needs a leader, and the user must be allowed to write below {PREFIX_DEFAULT}").into()
+        })
+    }
+
+    /// Runs the checks of preflight, and measures the links between the members.
+    fn check_hosts(&mut self) -> Result<(), Failure> {
+        let Some(site) = &self.site else {
+            self.found.omitted.push(
+                "Without an inventory, the hosts and the links between members were not measured."
+                    .into(),
+            );
+            return Ok(());
+        };
+        for preflight in in_parallel(&site.members, |member| preflight(site, member, 0)) {
+            self.found.preflights.push(preflight?);
+        }
+        // One host at a time, so that the probes do not meet.
+        for member in site.members.iter().filter(|_| site.members.len() > 1) {
+            match peer_links(site, member) {
+                Ok(links) => self.found.links.extend(links),
+                Err(why) => self.found.omitted.push(format!(
+                    "The links of {} were not measured: {why}.",
+                    member.name
+                )),
+            }
+        }
+        Ok(())
+    }
+
+    /// Starts the generators, and checks that each reaches all members.
+    fn start_generators(&mut self) -> Result<(), Failure> {
+        let site = self.site.as_ref().filter(|_| !self.spec.from_here);
+        let mut places = Vec::from_iter(site.into_iter().flat_map(|site| {
+            let clients = site.clients.iter().take(GENERATORS_MAX);
+            clients.map(|host| (host.name.as_str(), site.place(&host.destination)))
+        }));
+        let remedy = if places.is_empty() {
+            ""
+        } else {
+            ", or add --from-here"
+        };
+        if places.is_empty() {
+            places.push((THIS_MACHINE, Place::Here));
+        }
+        let generators = Generators::start(&places).map_err(|why| format!("{why}{remedy}"))?;
+        let addresses = Vec::from_iter(self.survey.up.iter().map(|member| member.address));
+        for (from, round_trips) in generators.links(&addresses)? {
+            for (member, found) in self.survey.up.iter().zip(round_trips) {
+                let found = found
+                    .and_then(|it| it.is_open.then_some(it).ok_or("connection refused".into()));
+                let found = found.map_err(|why| {
+                    format!(
+                        "{from} cannot reach {}: {why}; check its routes and the firewall{remedy}",
+                        member.endpoint
+                    )
+                })?;
+                self.found.links.push(Link {
+                    from: from.clone(),
+                    to: member.name.clone(),
+                    round_trip_ns: found.median_ns,
+                    is_from_client: true,
+                });
+            }
+            self.generator_names.push(from);
+        }
+        self.load.connections = CONNECTIONS * addresses.len() * self.spec.threads * places.len();
+        self.load.generators = Some(Arc::new(generators));
+        Ok(())
+    }
+}
+
+/// Measures the round trips from one member to the others, in the network of the peers.
+fn peer_links(site: &Site, from: &site::Member) -> Result<Vec<Link>, String> {
+    let mut session = Session::start(&from.name, site.place(&from.destination))?;
+    let mut measure = |address| {
+        session
+            .links(vec![address])?
+            .pop()
+            .ok_or("no response".to_owned())?
+    };
+    let link = |to: &site::Member| {
+        // The peer port logs a warning of each stranger. So it is the last resort, behind a firewall that drops all else.
+        let quiet = SocketAddr::new(to.peer_address.ip(), to.client_address.port());
+        let found = measure(quiet).or_else(|_| measure(to.peer_address));
+        Ok(Link {
+            from: from.name.clone(),
+            to: to.name.clone(),
+            round_trip_ns: found
+                .map_err(|why| format!("{}: {why}", to.peer_address))?
+                .median_ns,
+            is_from_client: false,
+        })
+    };
+    site.members
+        .iter()
+        .filter(|to| to.name != from.name)
+        .map(link)
+        .collect()
+}
