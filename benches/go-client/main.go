@@ -20,8 +20,8 @@
 //	get-beside-puts                                      about 200 linearizable gets a second, beside the puts of paced
 //	leader-put8, and so on                               a default shape, over one connection to the leader
 //	lease-get1, and so on                                a default shape, with lease reads; not beside etcd
-//	steady                                               200 callers put 4 KiB, with -watchers and a compaction every 5 s
-//	steady@250                                           the same from one client at any rate, open loop
+//	watched                                              200 callers put 4 KiB, with -watchers and a compaction every 5 s
+//	watched@250                                          the same from one client at any rate, open loop
 //
 // A single member runs on the first CPU; use taskset to run this program on the others. Its default shapes:
 //
@@ -65,7 +65,7 @@ var (
 	keys        = flag.Int("keys", 100_000, "keys for puts, gets and ranges; at least 1,000")
 	secure      = flag.Bool("tls", false, "connect with TLS")
 	securePeers = flag.Bool("peer-tls", false, "use TLS between members")
-	watchers    = flag.Uint("watchers", 3, "watches of all keys in the shape steady, at the members in turn")
+	watchers    = flag.Uint("watchers", 3, "watches of all keys in the shape watched, at the members in turn")
 	allowTmpfs  = flag.Bool("allow-tmpfs", false, "accept a -data-dir in memory, as a stand-in for a disk with power-loss protection")
 	roundTrip   = flag.Duration("round-trip", 0, "round trip to add between members")
 	callsPath   = flag.String("calls", "", "file to which each measurement appends the times of its calls, for benches/timeline.py")

@@ -48,13 +48,13 @@ func selectShapes() []shape {
 	known := map[string]shape{
 		"put":        func(c *cluster) { c.measure(load{name: "put", callers: *callers, call: put(valueBytes)}) },
 		"get":        func(c *cluster) { c.measure(load{name: "get", callers: *callers, call: get(*keys)}) },
-		"put-4k":     func(c *cluster) { c.measure(load{name: "put-4k", callers: *callers, call: put(steadyValueBytes)}) },
+		"put-4k":     func(c *cluster) { c.measure(load{name: "put-4k", callers: *callers, call: put(watchedValueBytes)}) },
 		"txn-mixed":  mixedTransactions,
 		"range":      ranges,
 		"watch":      watches,
 		"keep-alive": keepAlives,
 		"lists":      lists,
-		"steady":     load{name: "steady", callers: *callers, call: put(steadyValueBytes)}.steady,
+		"watched":    load{name: "watched", callers: *callers, call: put(watchedValueBytes)}.watched,
 
 		"get-beside-puts": getsBesidePuts,
 	}
@@ -81,7 +81,7 @@ func selectShapes() []shape {
 			known[name] = paced
 		}
 		if known[name] == nil || slices.Contains(names[:index], name) {
-			fatalf("unknown or repeated shape %q; choose put@RATE, get@RATE, steady@RATE or one of %v", name, slices.Sorted(maps.Keys(known)))
+			fatalf("unknown or repeated shape %q; choose put@RATE, get@RATE, watched@RATE or one of %v", name, slices.Sorted(maps.Keys(known)))
 		}
 		if strings.HasPrefix(name, "lease-") && (*etcd != "" || *secure) {
 			fatalf("%s works only without -etcd and -tls", name)
@@ -94,14 +94,14 @@ func selectShapes() []shape {
 // parsePaced returns the shape of a name such as put@3000, or nil.
 func parsePaced(name string) shape {
 	kind, rate, _ := strings.Cut(name, "@")
-	call := map[string]operation{"put": put(valueBytes), "get": get(1), "steady": put(steadyValueBytes)}[kind]
+	call := map[string]operation{"put": put(valueBytes), "get": get(1), "watched": put(watchedValueBytes)}[kind]
 	perSecond, err := strconv.Atoi(rate)
 	if call == nil || err != nil || perSecond < 1 || perSecond > perSecondMax {
 		return nil
 	}
 	paced := load{name: name, clients: 1, perSecond: perSecond, call: call}
-	if kind == "steady" {
-		return paced.steady
+	if kind == "watched" {
+		return paced.watched
 	}
 	return func(c *cluster) { c.measure(paced) }
 }

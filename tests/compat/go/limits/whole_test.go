@@ -108,8 +108,16 @@ func TestWholeState(t *testing.T) {
 	}
 }
 
+// quota returns no flag while the state fits into the default quota.
+func quota() []string {
+	if *keyCount**valueBytes < 512*mib {
+		return nil
+	}
+	return roomy
+}
+
 func large(flags ...string) member.Options {
-	return member.Options{AdvertiseOwnURL: true, Flags: slices.Concat(roomy, flags)}
+	return member.Options{AdvertiseOwnURL: true, Flags: slices.Concat(quota(), flags)}
 }
 
 // client connects to the member, and starts it first if it is stopped.
@@ -246,7 +254,7 @@ func (s *state) copyToLearner(measure func(func())) {
 	added := member.Must(l.MemberAddAsLearner(l.ctx, []string{peerURL}))
 	var learner *member.Member
 	measure(func() {
-		learner = s.m.Join(s.t, peerURL, member.Options{Flags: roomy, MayFail: true})
+		learner = s.m.Join(s.t, peerURL, member.Options{Flags: quota(), MayFail: true})
 		l.until(func() bool { return strings.Contains(learner.Log(), member.ReadyLine) })
 		own := connect(s.t, learner)
 		l.until(func() bool {

@@ -12,13 +12,13 @@ import (
 )
 
 const (
-	steadyValueBytes = 4_096
-	compactInterval  = 5 * time.Second
+	watchedValueBytes = 4_096
+	compactInterval   = 5 * time.Second
 )
 
-// steady measures a load of puts beside watches of all keys and regular compactions. It fails unless each watch gets every event.
-func (l load) steady(c *cluster) {
-	fill(c.clients[:1], *keys, key, strings.Repeat("v", steadyValueBytes))
+// watched measures a load of puts beside watches of all keys and regular compactions. It fails unless each watch gets every event.
+func (l load) watched(c *cluster) {
+	fill(c.clients[:1], *keys, key, strings.Repeat("v", watchedValueBytes))
 	ctx, stop := context.WithCancel(context.Background())
 	var background sync.WaitGroup
 	first, endpoints := c.revision(), c.clients[0].Endpoints()
