@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Writes the README's table and its chart from the runs in bench-results, so that both have the same figures."""
+"""Writes the README's ratios, its table and its chart from the runs in bench-results, so that all have the same figures."""
 
 import argparse
 import csv
@@ -12,7 +12,9 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 README, CHART = ROOT / "README.md", ROOT / "docs/images/performance.svg"
-TABLE_TITLE = "three members"
+# First words of the README's sentence and of its table.
+SENTENCE_START, TABLE_START = "Measured beside ", "| load "
+SIDES = ("kontiki", "etcd")
 # Pixels.
 WIDTH, MARGIN, BAR_LEFT, BAR_WIDTH, LINE_HEIGHT = 760, 20, 240, 420, 14
 COLOURS = ("#0969da", "#afb8c1")
@@ -20,60 +22,94 @@ COLOURS = ("#0969da", "#afb8c1")
 
 @dataclass(frozen=True)
 class Figure:
-    """A row of the table. The values are those of Kontiki and of etcd."""
+    """The values are those of Kontiki and of etcd."""
 
     label: str
     values: list[float]
     unit: str
 
     def cells(self) -> list[str]:
-        # The noise allows two significant digits.
-        return [f"{float(f'{value:.2g}'):,g} {self.unit}".strip() for value in self.values]
+        return [f"{rounded(value)} {self.unit}".strip() for value in self.values]
+
+    def ratio(self) -> str:
+        return rounded(self.values[0] / self.values[1], digits=1)
+
+
+def rounded(value: float, digits: int = 2) -> str:
+    # The noise allows two significant digits.
+    return f"{float(f'{value:.{digits}g}'):,g}"
 
 
 def read(name: str) -> str:
     return (ROOT / "bench-results" / name).read_text(encoding="utf-8")
 
 
-def steady(shape: str, column: str) -> list[float]:
-    """Returns the median round of each side."""
-    rounds = [row for row in csv.DictReader(read("steady/raw.csv").splitlines()) if row["shape"] == shape]
-    return [statistics.median(float(row[column]) for row in rounds if row["side"] == side) for side in ("kontiki", "etcd")]
+def median(name: str, column: str, **wanted: str) -> float:
+    """Returns the median of a column, over the rows whose other columns end with the wanted texts."""
+    rows = csv.DictReader(read(name).splitlines())
+    return statistics.median(float(row[column]) for row in rows if all(row[key].endswith(wanted[key]) for key in wanted))
 
 
-def costs(shape: str) -> list[Figure]:
-    return [
-        Figure("p50", steady(shape, "p50_ms"), "ms"),
-        Figure("p99", steady(shape, "p99_ms"), "ms"),
-        Figure("CPU per put", steady(shape, "server_us_per_operation"), "us"),
-    ]
+def everyday(column: str) -> list[float]:
+    return [median("everyday/raw.csv", column, side=side) for side in SIDES]
+
+
+def saturated(column: str) -> list[float]:
+    return [median("steady/raw.csv", column, side=side, point="in flight", operation="put") for side in SIDES]
+
+
+def failover_ms(run: str, fault: str = "") -> list[float]:
+    return [median(f"failover/{run}-{side}.csv", "first_put_ns", fault=fault) / 1e6 for side in SIDES]
 
 
 def pause_seconds(path: str) -> list[float]:
     """Returns the median pause of each side at a frozen leader."""
     output, pauses = read("pauses/output.txt"), []
-    for side in ("kontiki", "etcd"):
+    for side in SIDES:
         [(number, unit)] = re.findall(rf"RESULT {side}, frozen leader, {path}: median ([\d.]+)(ms|s),", output)
         pauses.append(float(number) / (1000 if unit == "ms" else 1))
     return pauses
 
 
-def read_groups() -> dict[str, list[Figure]]:
+def large_state(pattern: str) -> list[float]:
+    ours, theirs = re.findall(pattern, read("large-state/output.txt"))
+    return [float(ours), float(theirs)]
+
+
+def read_rows() -> dict[str, list[Figure]]:
     return {
-        "everyday: 250 puts/s": costs("steady@250"),
-        "saturated: 200 callers": [Figure("puts/s", steady("steady", "operations_per_second"), ""), *costs("steady")],
-        "leader frozen for 8 s": [
-            Figure("client's pause", pause_seconds("all endpoints"), "s"),
+        "everyday: 250 puts/s of 4 KiB": [Figure("p50", everyday("p50_ms"), "ms"), Figure("p99", everyday("p99_ms"), "ms")],
+        "highest rate: 1,000 puts of 256 B in flight": [
+            Figure("puts/s", saturated("per_second"), ""),
+            Figure("CPU per put", saturated("server_us_per_operation"), "us"),
+        ],
+        "leader killed": [Figure("time to the next put", failover_ms("exit", "kill"), "ms")],
+        "leader silent": [Figure("time to the next put", failover_ms("default"), "ms")],
+        "leader frozen for 8 s, as a Go client sees it": [
+            Figure("pause", pause_seconds("all endpoints"), "s"),
             Figure("behind Kontiki's gateway", pause_seconds("gateway"), "s"),
+        ],
+        "two million keys of 256 B, one member": [
+            Figure("restart", large_state(r": start +([\d.]+) s"), "s"),
+            Figure("memory", large_state(r"keys of 256 B: (\d+) MiB"), "MiB"),
         ],
     }
 
 
-def table(sides: list[str], groups: dict[str, list[Figure]]) -> str:
-    rows = [[TABLE_TITLE, "figure", *sides], ["---", "---", "--:", "--:"]]
-    for title, figures in groups.items():
-        rows += [["" if number else title, figure.label, *figure.cells()] for number, figure in enumerate(figures)]
-    return "".join(f"| {' | '.join(row)} |\n" for row in rows)
+def sentence(etcd: str, rows: dict[str, list[Figure]]) -> str:
+    [p50, _], [rate, _], _, [silent], *_ = rows.values()
+    return (
+        f"{SENTENCE_START}{etcd}, it has about {rate.ratio()} times the highest rate of puts, {p50.ratio()} of the everyday "
+        f"latency,\nand {silent.ratio()} of the failover time at a silent leader.\n"
+    )
+
+
+def table(sides: list[str], rows: dict[str, list[Figure]]) -> str:
+    lines = [f"{TABLE_START}| figure | {' | '.join(sides)} |", "| --- | --- | --: | --: |"]
+    for load, figures in rows.items():
+        columns = zip(*([figure.label, *figure.cells()] for figure in figures), strict=True)
+        lines.append(f"| {load} | {' | '.join('<br>'.join(column) for column in columns)} |")
+    return "\n".join(lines) + "\n"
 
 
 def text(x: float, y: int, content: str, style: str = "") -> str:
@@ -85,12 +121,12 @@ def bar(x: int, y: int, width: float, colour: str, label: str) -> str:
     return shape + text(x + width + 6, y, label, 'font-size="12"')
 
 
-def chart(sides: list[str], groups: dict[str, list[Figure]]) -> str:
+def chart(sides: list[str], rows: dict[str, list[Figure]]) -> str:
     """Returns the SVG. It has its own background, so that it is readable on light and dark pages."""
     y = 30
     parts = [bar(MARGIN + 110 * number, y, 12, COLOURS[number], side) for number, side in enumerate(sides)]
     parts.append(text(WIDTH - MARGIN, y, "Each pair has its own scale. Shorter is better, except for puts/s.", 'text-anchor="end"'))
-    for title, figures in groups.items():
+    for title, figures in rows.items():
         y += 2 * LINE_HEIGHT
         parts.append(text(MARGIN, y, title, 'font-weight="bold"'))
         for figure in figures:
@@ -118,13 +154,15 @@ def main() -> None:
     only_checks = parser.parse_args().check
     try:
         sides = ["Kontiki", re.findall(r"etcd \d+\.\d+\.\d+", read("failover/output.txt"))[0]]
-        groups = read_groups()
+        rows = read_rows()
     except (OSError, LookupError, ValueError) as error:
-        sys.exit(f"benches/headlines.py: the runs are incomplete ({error}): run benches/all steady pauses failover")
-    readme, count = re.subn(rf"(?m)^\| {TABLE_TITLE}.*\n(\|.*\n)+", table(sides, groups), README.read_text(encoding="utf-8"))
-    if count != 1:
-        sys.exit(f"benches/headlines.py: README.md must have one table that begins with '{TABLE_TITLE}'")
-    for path, content in ((README, readme), (CHART, chart(sides, groups))):
+        sys.exit(f"benches/headlines.py: the runs are incomplete ({error}): run benches/all")
+    readme = README.read_text(encoding="utf-8")
+    for start, paragraph in ((SENTENCE_START, sentence(sides[1], rows)), (TABLE_START, table(sides, rows))):
+        readme, count = re.subn(rf"(?m)^{re.escape(start)}(.+\n)+", paragraph, readme)
+        if count != 1:
+            sys.exit(f"benches/headlines.py: README.md must have one paragraph that begins with '{start}'")
+    for path, content in ((README, readme), (CHART, chart(sides, rows))):
         if not only_checks:
             path.write_text(content, encoding="utf-8")
         elif path.read_text(encoding="utf-8") != content:
