@@ -1,4 +1,4 @@
-//! Every file of a data directory, damaged in every way: the table in `docs/operating/backup.md` says what happens then.
+//! Every file of a data directory, damaged in every way: the table in `docs/internals/log-format.md` has the outcomes.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
@@ -218,9 +218,9 @@ fn slow_the_table_is_current() {
         let cells: Vec<&str> = cells.collect();
         table.push_str(&format!("| {} | {} |\n", file.0, cells.join(" | ")));
     }
-    let page = include_str!("../../../docs/operating/backup.md");
+    let page = include_str!("../../../docs/internals/log-format.md");
     assert!(
         page.contains(&table),
-        "docs/operating/backup.md wants:\n{table}"
+        "docs/internals/log-format.md wants:\n{table}"
     );
 }
