@@ -47,11 +47,12 @@ def read(name: str) -> str:
 def median(name: str, column: str, **wanted: str) -> float:
     """Returns the median of a column, over the rows whose other columns end with the wanted texts."""
     rows = csv.DictReader(read(name).splitlines())
-    return statistics.median(float(row[column]) for row in rows if all(row[key].endswith(wanted[key]) for key in wanted))
+    # Of two middle values, the reports of kontiki-load take the lower one too.
+    return statistics.median_low(float(row[column]) for row in rows if all(row[key].endswith(wanted[key]) for key in wanted))
 
 
-def everyday(column: str) -> list[float]:
-    return [median("everyday/raw.csv", column, side=side) for side in SIDES]
+def go_client(load: str, column: str) -> list[float]:
+    return [median(f"{load}/raw.csv", column, side=side) for side in SIDES]
 
 
 def saturated(column: str) -> list[float]:
@@ -78,13 +79,20 @@ def large_state(pattern: str) -> list[float]:
 
 def read_rows() -> dict[str, list[Figure]]:
     return {
-        "everyday: 250 puts/s of 4 KiB": [Figure("p50", everyday("p50_ms"), "ms"), Figure("p99", everyday("p99_ms"), "ms")],
-        "highest rate: 1,000 puts of 256 B in flight": [
+        "everyday: Go client, 250 puts/s of 4 KiB": [
+            Figure("p50", go_client("everyday", "p50_ms"), "ms"),
+            Figure("p99", go_client("everyday", "p99_ms"), "ms"),
+        ],
+        "busy: Go client, 200 callers, 4 KiB": [Figure("puts/s", go_client("busy", "operations_per_second"), "")],
+        "highest rate: kontiki-load, 256 B": [
             Figure("puts/s", saturated("per_second"), ""),
             Figure("CPU per put", saturated("server_us_per_operation"), "us"),
+            Figure("memory", [size / 2**20 for size in saturated("server_rss_bytes")], "MiB"),
         ],
-        "leader killed": [Figure("time to the next put", failover_ms("exit", "kill"), "ms")],
-        "leader silent": [Figure("time to the next put", failover_ms("default"), "ms")],
+        "failover: time to the next put": [
+            Figure("leader killed", failover_ms("exit", "kill"), "ms"),
+            Figure("leader silent", failover_ms("default"), "ms"),
+        ],
         "leader frozen for 8 s, as a Go client sees it": [
             Figure("pause", pause_seconds("all endpoints"), "s"),
             Figure("behind Kontiki's gateway", pause_seconds("gateway"), "s"),
@@ -97,10 +105,10 @@ def read_rows() -> dict[str, list[Figure]]:
 
 
 def sentence(etcd: str, rows: dict[str, list[Figure]]) -> str:
-    [p50, _], [rate, _], _, [silent], *_ = rows.values()
+    [p50, _], [busy], [highest, *_], [_, silent], *_ = rows.values()
     return (
-        f"{SENTENCE_START}{etcd}, it has about {rate.ratio()} times the highest rate of puts, {p50.ratio()} of the everyday "
-        f"latency,\nand {silent.ratio()} of the failover time at a silent leader.\n"
+        f"{SENTENCE_START}{etcd}, it has about {p50.ratio()} of the everyday latency, {busy.ratio()} to {highest.ratio()} times "
+        f"the rate of puts, and with\nits adaptive timeout {silent.ratio()} of the failover time.\n"
     )
 
 
