@@ -117,8 +117,8 @@ pub struct PeerQueue {
     client_bytes_max: usize,
     /// Bytes of all messages but renewals.
     backlog_bytes: usize,
-    /// Whether the last message that left was one of consensus.
-    follows_consensus: bool,
+    /// Bytes of consensus that may leave before the next renewal.
+    consensus_credit_bytes: usize,
 }
 
 impl Default for PeerQueue {
@@ -141,7 +141,7 @@ impl PeerQueue {
             others: Queue::default(),
             client_bytes_max,
             backlog_bytes: 0,
-            follows_consensus: false,
+            consensus_credit_bytes: 0,
         }
     }
 
@@ -173,19 +173,26 @@ impl PeerQueue {
         true
     }
 
-    /// Returns the next message, consensus first. A renewal waits for only one such message, because the heartbeats of
-    /// reads can fill a narrow link for good.
+    /// Returns the next message, consensus first. The heartbeats of reads can fill a narrow link for good, so a renewal
+    /// at the head of its queue waits only until consensus has sent as many bytes as the last renewal had.
     pub fn pop(&mut self) -> Option<PeerMessage> {
         let first_other = self.others.messages.front();
-        let yields = self.follows_consensus && first_other.is_some_and(|it| is_renewal(&it.0));
-        self.follows_consensus = !yields && !self.consensus.messages.is_empty();
-        let queue = match self.follows_consensus {
+        let yields =
+            self.consensus_credit_bytes == 0 && first_other.is_some_and(|it| is_renewal(&it.0));
+        let is_consensus = !yields && !self.consensus.messages.is_empty();
+        let queue = match is_consensus {
             true => &mut self.consensus,
             false => &mut self.others,
         };
         let (message, size_bytes) = queue.messages.pop_front()?;
         queue.size_bytes -= size_bytes;
-        self.backlog_bytes -= size_bytes * usize::from(!is_renewal(&message));
+        if is_consensus {
+            self.consensus_credit_bytes = self.consensus_credit_bytes.saturating_sub(size_bytes);
+        }
+        match is_renewal(&message) {
+            true => self.consensus_credit_bytes = size_bytes,
+            false => self.backlog_bytes -= size_bytes,
+        }
         Some(message)
     }
 
@@ -226,7 +233,7 @@ pub fn weight(message: &PeerMessage) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::{Incarnation, Index, Term};
+    use crate::base::{Incarnation, Index, LeaseId, Term};
     use crate::checkpoint::{Block, CheckpointId};
     use crate::keyspace::request::{KeyValue, PutResponse};
     use crate::raft::Message;
@@ -296,32 +303,36 @@ mod tests {
         }
     }
 
-    fn renewal() -> PeerMessage {
+    fn renewal(leases: usize) -> PeerMessage {
         PeerMessage::Forward {
             request: 0,
             patience: Default::default(),
             term: None,
             user: None,
-            body: WriteRequest::Lease(LeaseRequest::KeepAlive(Vec::new())),
+            body: WriteRequest::Lease(LeaseRequest::KeepAlive(vec![LeaseId(1); leases])),
         }
     }
 
-    /// Goal: while both wait, neither consensus nor renewals starve the other.
+    /// Goal: while both wait, consensus and renewals each get half of a link, whatever the size of a renewal.
     #[test]
     fn renewals_take_turns_with_consensus() {
-        let mut waiting = PeerQueue::default();
-        for _ in 0..3 {
-            assert!(waiting.push(Class::Client, renewal()));
-            assert!(waiting.push(Class::Consensus, consensus()));
+        for leases in [0, 1024] {
+            let mut waiting = PeerQueue::default();
+            let turn = weight(&renewal(leases)).div_ceil(weight(&consensus()));
+            for _ in 0..3 {
+                assert!(waiting.push(Class::Client, renewal(leases)));
+                assert!((0..turn).all(|_| waiting.push(Class::Consensus, consensus())));
+            }
+            let sent = std::iter::from_fn(|| waiting.pop()).map(|message| is_renewal(&message));
+            let round = [vec![true], vec![false; turn]].concat();
+            assert_eq!(Vec::from_iter(sent), round.repeat(3));
         }
-        let sent = std::iter::from_fn(|| waiting.pop()).map(|message| is_renewal(&message));
-        assert_eq!(Vec::from_iter(sent), [false, true].repeat(3));
     }
 
     /// Goal: renewals beyond the room of the prompt path never queue behind a backlog.
     #[test]
     fn renewals_avoid_a_backlog() {
-        let renewal = renewal();
+        let renewal = renewal(0);
         let (mut prompt, mut ordered) = (PeerQueue::default(), PeerQueue::default());
         while path_of(&renewal, &prompt, &ordered).0 == Path::Prompt {
             assert!(prompt.push(Class::Client, renewal.clone()));
