@@ -323,7 +323,7 @@ impl<'a> Prepared<'a> {
             // A sixth is for the warm-up.
             let wanted = spec
                 .duration
-                .mul_f64(if lowest.is_none() { 2.4 } else { 1.2 });
+                .mul_f64(if rate == spec.rate() { 2.4 } else { 1.2 });
             let step_time = allowance::step_time(puts_left, rate, wanted);
             found.limit = match step_time {
                 None if spec.compact => {
