@@ -108,9 +108,9 @@ func TestWholeState(t *testing.T) {
 	}
 }
 
-// quota returns no flag while the state fits into the default quota.
+// quota returns no flag while the state fits into the default quota. A key with a small value takes room too.
 func quota() []string {
-	if *keyCount**valueBytes < 512*mib {
+	if *keyCount*max(*valueBytes, 256) < 512*mib {
 		return nil
 	}
 	return roomy
