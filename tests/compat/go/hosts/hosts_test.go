@@ -19,13 +19,19 @@ import (
 
 const deployTools = "../../../../tools/deploy/"
 
+// freezePackages replaces dpkg's database with a copy, and then runs its arguments. Other sections of tools/test may install
+// packages meanwhile, and the hosts would see their half-written records. After the mount, "." is still the original.
+const freezePackages = `mkdir -p ../../../../target
+flock ../../../../target/apt.lock sh -ec 'cd /var/lib/dpkg; mount -t tmpfs -o mode=755 tmpfs /var/lib/dpkg; cp -a . /var/lib/dpkg'
+exec "$0" "$@"`
+
 // TestMain starts the tests again as the first process of new namespaces.
 func TestMain(m *testing.M) {
 	const inside = "HOSTS_TEST_IS_ISOLATED"
 	if os.Getenv(inside) != "" {
 		os.Exit(m.Run())
 	}
-	words := append([]string{"unshare", "--net", "--pid", "--mount-proc", "--kill-child"}, os.Args...)
+	words := append([]string{"unshare", "--net", "--pid", "--mount-proc", "--kill-child", "sh", "-ec", freezePackages}, os.Args...)
 	panic(syscall.Exec(member.Must(exec.LookPath("unshare")), words, append(os.Environ(), inside+"=1")))
 }
 
