@@ -40,12 +40,15 @@ func TestNewStacked(t *testing.T) {
 	server := hosts[0].initStacked(sample("stacked.yaml"))
 	grow(hosts, server)
 
-	// kubeadm finds its node by the kubelet's certificate, and its address by the pod of its API server.
+	// kubeadm finds its node by the kubelet's certificate, and its address by the pod of its API server. Newer versions look
+	// for that pod only if the host has its manifest.
 	last := hosts[2]
 	last.configure(sample("stacked.yaml"))
 	last.kubeadm("kubeconfig", "kubelet")
 	hosts[0].copyTo(last, "admin.conf")
-	last.announce(server, "kube-apiserver", bytes.ReplaceAll(hosts[0].read(manifests+"kube-apiserver.yaml"), []byte(hosts[0].address), []byte(last.address)))
+	apiServer := bytes.ReplaceAll(hosts[0].read(manifests+"kube-apiserver.yaml"), []byte(hosts[0].address), []byte(last.address))
+	last.write(manifests+"kube-apiserver.yaml", apiServer)
+	last.announce(server, "kube-apiserver", apiServer)
 	last.hold("etcd", 0)
 	out, err := last.command(program("kubeadm"), "reset", "phase", "remove-etcd-member").CombinedOutput()
 	if left := hosts[0].etcdctl("member", "list"); err != nil || strings.Count(left, "started") != 2 {
