@@ -18,6 +18,9 @@ type Handled<'a, F> = Result<Option<Event<'a, F>>, Closed>;
 /// Payload below which a CONTINUATION counts as a frame without effect.
 const SMALL_BLOCK_BYTES: usize = 1_024;
 
+/// Bytes of a GOAWAY's debug data that a client keeps for its error messages. Servers send a few words.
+const FAREWELL_BYTES_MAX: usize = 256;
+
 impl<F: Fields> Connection<F> {
     /// Handles whole frames at the front of `input`, up to the first one that the program must know of. Removes from
     /// `input` what was handled. `None`: the rest is incomplete.
@@ -541,6 +544,7 @@ impl<F: Fields> Connection<F> {
         if self.is_server {
             return Ok(None);
         }
+        let text = &text[..text.len().min(FAREWELL_BYTES_MAX)];
         self.farewell = Some(Farewell {
             reason: Reason(u32::from_be_bytes(reason)),
             text: String::from_utf8_lossy(text).into_owned(),

@@ -402,6 +402,25 @@ fn used_up() {
     assert_eq!(client.stream_count(), 0);
 }
 
+/// Goal: a client keeps only the beginning of a long GOAWAY, even if invalid bytes triple its size as text.
+#[test]
+fn long_farewell() {
+    let mut client = Connection::<Text>::client(Settings::default(), NOW);
+    let payload = [&[0; 8][..], b"bye", &[0xff; 16_000]].concat();
+    let frames = [
+        raw(kind::SETTINGS, 0, 0, &[]),
+        raw(kind::GOAWAY, 0, 0, &payload),
+    ]
+    .concat();
+    assert!(matches!(client.poll(&mut &frames[..], NOW), Ok(None)));
+    let text = &client.farewell().expect("the frame is valid").text;
+    assert!(
+        text.starts_with("bye") && text.len() < 1_024,
+        "{}",
+        text.len()
+    );
+}
+
 /// Goal: floods of each kind end the connection.
 #[test]
 fn floods() {
