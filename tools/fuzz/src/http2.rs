@@ -254,7 +254,8 @@ impl Run {
                 }
             }
             3 => connection.reset(stream, Reason::CANCEL),
-            4 if !self.is_server => {
+            // The program decides how many streams a client has. The bound of memory assumes as many as a server admits.
+            4 if !self.is_server && connection.stream_count() < SETTINGS.streams_max as usize => {
                 let fields = [field(":method", b"POST", true), field(":path", b"/a", true)];
                 let head = Head {
                     fields: &fields,
