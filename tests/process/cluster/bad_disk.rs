@@ -122,6 +122,10 @@ impl BadDisk {
     pub(super) fn repair(&self) {
         self.faults.lock().expect("no panic").clear();
         run(Command::new("umount").arg(&self.path));
+        // Other tests' mount namespaces may have copies of the mount, which keep the damaged file system alive. Removing
+        // the mount point detaches them.
+        std::fs::remove_dir(&self.path).expect("removed");
+        std::fs::create_dir(&self.path).expect("made");
         self.mount_ext4();
     }
 
