@@ -701,8 +701,9 @@ pub enum Refusal {
     TimeoutTooShort,
     /// The checkpoint for a snapshot could not be written.
     #[error(
-        "this member cannot write the checkpoint that a snapshot needs; its log has the cause. Free disk space, save at \
-         another member, or stop this one and run `kontiki backup --data-dir`"
+        "this member cannot write the checkpoint that a snapshot needs; its log has the cause. Free disk space, or save \
+         at another member. If its files are missing, keep it running and follow `kontiki explain`. If they are intact, \
+         you can also stop it and run `kontiki backup --data-dir`"
     )]
     NoCheckpoint,
     /// The member is stopping.
