@@ -7,6 +7,7 @@ pub use kontiki_client::permission;
 
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -44,6 +45,11 @@ pub enum DirectoryError {
         path.display()
     )]
     Locked { path: PathBuf },
+    #[error(
+        "{}: --wal-dir is the data directory itself: omit --wal-dir, or name another directory",
+        path.display()
+    )]
+    WalDirIsDataDir { path: PathBuf },
     #[error("{}: the data directory's path exists and is not a directory", path.display())]
     NotADirectory { path: PathBuf },
     /// The process has no permission, or the file system is read-only.
@@ -112,6 +118,13 @@ impl DataDirectory {
 
     /// Opens and locks the directory of `--wal-dir`, if there is one. From then on, all logs are there.
     pub fn with_wal_dir(mut self, path: Option<&Path>) -> Result<DataDirectory, DirectoryError> {
+        let file_id = |path: &Path| path.metadata().ok().map(|found| (found.dev(), found.ino()));
+        if let Some(path) = path
+            && file_id(path).is_some_and(|id| Some(id) == file_id(&self.path))
+        {
+            let path = path.to_owned();
+            return Err(DirectoryError::WalDirIsDataDir { path });
+        }
         self.wal = path.map(DataDirectory::open).transpose()?.map(Box::new);
         Ok(self)
     }
@@ -397,6 +410,19 @@ mod tests {
         assert_eq!(log, path.join("shard-0/wal"));
         drop(held);
         DataDirectory::open(&path).expect("free again");
+    }
+
+    /// Goal: a member's own lock is not blamed on another process, under any name of the directory.
+    #[test]
+    fn rejects_data_directory_as_wal_dir() {
+        let root = tempfile::tempdir().expect("a directory");
+        let (data, link) = (root.path().join("data"), root.path().join("link"));
+        std::os::unix::fs::symlink(&data, &link).expect("linked");
+        for wal_dir in [&data, &link] {
+            let directory = DataDirectory::open(&data).expect("opened");
+            let error = directory.with_wal_dir(Some(wal_dir)).expect_err("rejected");
+            assert!(error.to_string().contains("omit --wal-dir"), "{error}");
+        }
     }
 
     /// Goal: an etcd directory, a file and a place without permission are refused by name.
