@@ -12,7 +12,7 @@ use super::inventory::{Host, Inventory};
 use super::outputs;
 use super::plan::Facts;
 use super::report::{Report, unit_settings};
-use super::ssh::quote;
+use crate::terminal::shell::quote;
 
 const QUOTA: &str = "quota-backend-bytes";
 const ELECTION: &str = "election-timeout";

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::files::DROP_IN_PATH;
 use super::inventory::{Host, Inventory};
-use super::ssh::quote;
+use crate::terminal::shell::quote;
 
 const DATA_DISK: &str = "/var/lib/kontiki";
 

@@ -12,9 +12,9 @@ use super::certificates::Certificates;
 use super::error::Error;
 use super::follower::CREDENTIALS_PATH;
 use super::inventory::{Backup, Host, Inventory, LOG_LINK_PATH, ROOT_PASSWORD_PATH};
-use super::ssh::quote;
 use crate::backup::archive::default_profile;
 use crate::terminal::read_at_most;
+use crate::terminal::shell::quote;
 
 /// Path of the unit with the flags of the member.
 pub(super) const DROP_IN_PATH: &str = "/etc/systemd/system/kontiki.service.d/deploy.conf";

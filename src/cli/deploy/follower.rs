@@ -7,8 +7,8 @@ use clap::Args as _;
 use serde::Deserialize;
 
 use super::inventory::{Fault, Inventory, READ_ONLY_PATHS, check_line, check_name};
-use super::ssh::quote;
 use crate::backup::archive::{BucketError, locate};
+use crate::terminal::shell::quote;
 
 /// Path of the S3 credentials on the host.
 pub(super) const CREDENTIALS_PATH: &str = "/etc/kontiki/s3-credentials";

@@ -10,7 +10,6 @@ use super::certificates::LOOPBACK_HOSTS;
 use super::error::Error;
 use super::inventory::{Fault, Host, Inventory, check_line, check_name};
 use super::report::{Report, unit_settings};
-use super::ssh::quote;
 use super::steps::Deployment;
 use super::survey::State;
 use super::{Arguments, differences, files};
@@ -18,6 +17,7 @@ use crate::gateway::{LISTEN_ADDRESS_DEFAULT, Start};
 use crate::terminal::failure::error_text;
 use crate::terminal::output::say;
 use crate::terminal::progress;
+use crate::terminal::shell::quote;
 
 const FUNCTIONS: &str = include_str!("gateway.sh");
 const UNIT: &str = include_str!("../../../tools/deploy/kontiki-gateway.service");

@@ -51,6 +51,7 @@ use rounds::{converge, replace_ca, replace_cluster, rotate};
 use steps::Deployment;
 
 use crate::terminal::output::{WriteOut, say};
+use crate::terminal::shell;
 
 #[derive(clap::Parser)]
 pub(crate) struct Arguments {
@@ -276,10 +277,10 @@ fn deploy(deployment: &mut Deployment, arguments: &Arguments) -> Result<(), Erro
 
 fn print_variables(inventory: &Inventory, client: &ClientFiles) {
     let urls: Vec<String> = inventory.members().map(|host| host.client_url()).collect();
-    say!("export ETCDCTL_ENDPOINTS={}", ssh::quote(&urls.join(",")));
+    say!("export ETCDCTL_ENDPOINTS={}", shell::quote(&urls.join(",")));
     if let (Some(ca), Some((cert, key))) = (&client.ca_file, &client.own) {
         for (name, path) in [("CACERT", ca), ("CERT", cert), ("KEY", key)] {
-            say!("export ETCDCTL_{name}={}", ssh::quote_path(path));
+            say!("export ETCDCTL_{name}={}", shell::quote_path(path));
         }
     }
 }

@@ -18,12 +18,13 @@ use super::error::Error;
 use super::inventory::{Host, Inventory};
 use super::logins::Logins;
 use super::report::Report;
-use super::ssh::{Ssh, quote};
+use super::ssh::Ssh;
 use super::steps::Deployment;
 use super::survey::State;
 use super::{checks, files};
 use crate::terminal::output::say;
 use crate::terminal::progress;
+use crate::terminal::shell::quote;
 
 /// Least rise of the revision, so that clients never see two states of one revision.
 const REVISION_BUMP: i64 = 1_000_000_000;

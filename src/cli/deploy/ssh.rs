@@ -3,12 +3,12 @@
 //! Keys travel on standard input, and never in a command line.
 
 use std::io::{self, Read};
-use std::path::Path;
 use std::process::Stdio;
 
 use super::error::Error;
 use super::inventory::Host;
 use super::logins::{EXIT_SSH, Logins};
+use crate::terminal::shell::quote;
 
 const FUNCTIONS: &str = concat!(include_str!("schedule.sh"), include_str!("host.sh"));
 /// Longest script. A start may have to read a long log.
@@ -73,40 +73,6 @@ impl Ssh<'_> {
                 output.status,
                 (out + errors).trim().into(),
             )),
-        }
-    }
-}
-
-/// Makes a text one word of a shell.
-pub(super) fn quote(text: &str) -> String {
-    format!("'{}'", text.replace('\'', r"'\''"))
-}
-
-/// Like [`quote`], for a path, which need not be UTF-8.
-pub(super) fn quote_path(path: &Path) -> String {
-    let bytes = path.as_os_str().as_encoded_bytes();
-    path.to_str()
-        .map_or_else(|| format!("$'{}'", bytes.escape_ascii()), quote)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::ffi::OsStr;
-    use std::os::unix::ffi::OsStrExt as _;
-    use std::process::Command;
-
-    use super::*;
-
-    /// Goal: a shell reads the same bytes back.
-    #[test]
-    fn quoted_paths() {
-        for bytes in [&b"/a'b $c"[..], b"/caf\xe9e'\\ $c"] {
-            let line = format!(
-                "printf %s {}",
-                quote_path(OsStr::from_bytes(bytes).as_ref())
-            );
-            let output = Command::new("bash").args(["-c", &line]).output();
-            assert_eq!(output.expect("a shell").stdout, bytes);
         }
     }
 }

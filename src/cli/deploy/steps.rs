@@ -16,11 +16,12 @@ use super::logins::Logins;
 use super::margin;
 use super::plan::Step;
 use super::recovery::Backup;
-use super::ssh::{Ssh, quote};
+use super::ssh::Ssh;
 use super::survey::{Health, State};
 use crate::backup::follow::READY_STATUS;
 use crate::terminal::output::say;
 use crate::terminal::progress;
+use crate::terminal::shell::quote;
 
 /// Interval between status checks of the continuous backup.
 const FOLLOWER_PAUSE: Duration = Duration::from_secs(1);

@@ -12,10 +12,10 @@ use super::error::Error;
 use super::inventory::Host;
 use super::plan::{Facts, Staged};
 use super::report::Report;
-use super::ssh::quote;
 use super::steps::Deployment;
 use super::{checks, differences, layout};
 use crate::terminal::progress;
+use crate::terminal::shell::quote;
 
 /// Result of the survey of one host.
 pub(super) struct State<'a> {

@@ -8,10 +8,10 @@ use super::error::Error;
 use super::inventory::Host;
 use super::outputs;
 use super::report::Report;
-use super::ssh::quote;
 use super::steps::Deployment;
 use super::survey::State;
 use crate::terminal::output::say;
+use crate::terminal::shell::quote;
 
 /// Backup that may have the survivor's history.
 struct FoundBackup {

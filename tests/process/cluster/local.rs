@@ -21,7 +21,7 @@ fn first_port() -> u16 {
 #[test]
 fn one_command() {
     let home = tempfile::Builder::new()
-        .prefix("local")
+        .prefix("local $dir's name")
         .tempdir_in(env!("CARGO_TARGET_TMPDIR"))
         .expect("a directory below target");
     let port = first_port();
@@ -76,6 +76,14 @@ fn one_command() {
                 said.starts_with("m2 ") && said.contains("the other members keep running"),
                 "{said}"
             );
+            let restart = lines
+                .by_ref()
+                .find_map(|line| Some(line.strip_prefix("to start it again: ")?.to_owned()));
+            let print_words = format!("printf '%s\\n' {}", restart.expect("a command"));
+            let words = Command::new("sh").args(["-c", &print_words]).output();
+            let words = String::from_utf8(words.expect("a shell").stdout).expect("text");
+            let data_dir = format!("--data-dir={}", home.path().join("m2").display());
+            assert!(words.lines().any(|word| word == data_dir), "{words}");
             block_on(async {
                 let client = Client::connect(addresses[0]).await.expect("served");
                 // A leader that died took what was forwarded to it along.

@@ -24,6 +24,7 @@ pub use self::plan::{LOCAL_MEMBERS_MAX, LocalCluster, LocalMember, LocalShape};
 use self::processes::{Process, Processes};
 use crate::member;
 use crate::terminal::output::say;
+use crate::terminal::shell::quote_if_needed;
 
 /// File beside the members' directories that holds the [`LocalShape`].
 const SHAPE_FILE: &str = "cluster.json";
@@ -174,7 +175,7 @@ fn print_endpoints(members: &[Process], access: &ClientAccess) {
     let ca_file = access.files.ca_file.as_deref();
     let endpoints: Vec<&str> = members.iter().map(|one| &*one.plan.endpoint).collect();
     let mut flags = format!("--endpoints {}", endpoints.join(","));
-    flags.extend(ca_file.map(|path| format!(" --cacert {}", path.display())));
+    flags.extend(ca_file.map(|path| format!(" --cacert {}", quote_if_needed(path))));
     say!("kontiki ctl {flags} put greeting hello");
     say!("etcdctl {flags} endpoint status -w table");
 }
@@ -188,12 +189,13 @@ fn supervise(members: &mut Processes, count: usize) -> Result<(), LocalClusterEr
             Some((member, status)) if members.is_stopping() => say!("{member} exited: {status}"),
             Some((member, status)) => {
                 ended += 1;
+                let words = Vec::from_iter(member.plan.words.iter().map(quote_if_needed));
                 say!(
                     "{member} exited unexpectedly: {status}; the other members keep running{}\n\
                      to start it again: {} {}",
                     member.last_log_lines(),
-                    members.program.display(),
-                    member.plan.words.join(" ")
+                    quote_if_needed(&members.program),
+                    words.join(" ")
                 );
             }
         }
