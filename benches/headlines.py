@@ -31,8 +31,8 @@ class Figure:
     def cells(self) -> list[str]:
         return [f"{rounded(value)} {self.unit}".strip() for value in self.values]
 
-    def ratio(self) -> str:
-        return rounded(self.values[0] / self.values[1], digits=1)
+    def ratio(self, digits: int = 1) -> str:
+        return rounded(self.values[0] / self.values[1], digits)
 
 
 def rounded(value: float, digits: int = 2) -> str:
@@ -106,8 +106,10 @@ def read_rows() -> dict[str, list[Figure]]:
 
 def sentence(etcd: str, rows: dict[str, list[Figure]]) -> str:
     [p50, _], [busy], [highest, *_], [_, silent], *_ = rows.values()
+    # One digit could overstate a small ratio by a third.
+    lowest = busy.ratio(digits=2)
     return (
-        f"{SENTENCE_START}{etcd}, it has about {p50.ratio()} of the everyday latency, {busy.ratio()} to {highest.ratio()} times "
+        f"{SENTENCE_START}{etcd}, it has about {p50.ratio()} of the everyday latency, {lowest} to {highest.ratio()} times "
         f"the rate of puts, and with\nits adaptive timeout {silent.ratio()} of the failover time.\n"
     )
 
