@@ -702,8 +702,8 @@ pub enum Refusal {
     /// The checkpoint for a snapshot could not be written.
     #[error(
         "this member cannot write the checkpoint that a snapshot needs; its log has the cause. Free disk space, or save \
-         at another member. If its files are missing, keep it running and follow `kontiki explain`. If they are intact, \
-         you can also stop it and run `kontiki backup --data-dir`"
+         at another member. If this member's files are missing, keep it running and follow `kontiki explain`. If they \
+         are intact, you can also stop it and run `kontiki backup --data-dir`"
     )]
     NoCheckpoint,
     /// The member is stopping.
