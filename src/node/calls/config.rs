@@ -77,10 +77,12 @@ pub struct EdgeConfig {
     pub keepalive_timeout: Duration,
     /// `--warning-unary-request-duration`: a unary call that is answered later than this is logged.
     pub slow_request: Duration,
-    /// `--cors`: web pages of these origins may read answers over HTTP/1.1.
+    /// `--cors`: web pages of these origins may send requests, beside the member's own.
     pub origins: Allowed,
     /// `--host-whitelist`: host names that HTTP/1.1 requests may be meant for.
     pub hosts: Allowed,
+    /// Whether the JSON gateway and the v2 API listen only on loopback addresses and Unix sockets.
+    pub is_loopback_only: bool,
     /// Whether this member is a learner now. Set by the shard's core.
     pub is_learner: Arc<AtomicBool>,
     /// Open watches of all cores. The shard's core reads changes only while there are some.
@@ -131,8 +133,9 @@ impl Default for EdgeConfig {
             keepalive_interval: Duration::from_secs(2 * 60 * 60),
             keepalive_timeout: Duration::from_secs(20),
             slow_request: Duration::from_millis(300),
-            origins: Allowed::Any,
+            origins: Allowed::These(Vec::new()),
             hosts: Allowed::Any,
+            is_loopback_only: false,
             is_learner: Arc::default(),
             demand: Arc::new(Demand::new(1, SHARDS_MAX)),
             leaders: Arc::default(),

@@ -89,7 +89,7 @@ pub struct Config {
     pub auth: AuthSettings,
     /// Cluster that clients are passed through to until a migration is finished.
     pub migration: Option<MigrationSettings>,
-    /// Origins of allowed browser calls.
+    /// Origins of the foreign web pages that may send requests.
     pub cors: AllowList,
     /// Host names that plain HTTP requests may have.
     pub host_whitelist: AllowList,
@@ -159,6 +159,18 @@ pub struct Urls {
     pub advertise_client: Vec<Url>,
     /// Peer URLs to advertise, sorted.
     pub advertise_peer: Vec<Url>,
+}
+
+impl Urls {
+    /// Returns whether the JSON gateway listens only on loopback addresses. A Unix socket counts as one.
+    pub(crate) fn is_loopback_only(&self) -> bool {
+        let urls = match self.listen_http.is_empty() {
+            true => &self.listen_client,
+            false => &self.listen_http,
+        };
+        urls.iter()
+            .all(|url| url.socket_address().ip().to_canonical().is_loopback())
+    }
 }
 
 /// Start of the cluster. Ignored by a member that has its data.
@@ -284,7 +296,7 @@ pub struct Keepalive {
 pub enum AllowList {
     /// Allows every value.
     Any,
-    /// Allows these values; never empty.
+    /// Allows these values.
     Only(Vec<String>),
 }
 
