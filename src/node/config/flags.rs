@@ -314,7 +314,7 @@ pub const FLAGS: &[Flag] = &[
     works("grpc-keepalive-timeout", Duration, "20s", Limits, "Timeout for the response to a keepalive ping; 0: no limit."),
     works("socket-reuse-port", Bool, "false", Limits, "Let other processes of this user listen on the same port."),
     no_meaning("socket-reuse-address", Bool, "false", Limits, "always on: a start never waits for old connections to close"),
-    works("cors", Text, "*", Limits, "Origins allowed to make cross-origin requests, comma-separated; *: all."),
+    works("cors", Text, "", Limits, "Origins of other web pages that may send requests, comma-separated; *: all. Any other foreign Origin gets 403."),
     works("host-whitelist", Text, "*", Limits, "Host names allowed in plain HTTP requests, comma-separated; *: all."),
     no_meaning("raft-read-timeout", Duration, "5s", Limits, "peer connections have their own timeouts"),
     no_meaning("raft-write-timeout", Duration, "5s", Limits, "peer connections have their own timeouts"),

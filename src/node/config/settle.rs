@@ -86,8 +86,11 @@ impl Checker<'_> {
             peer_tls: self.peer_tls(&urls, data_dir.as_ref()),
             has_default_data_dir: settings.text("data-dir").is_empty(),
             migration: self.migration(),
-            cors: allow_list(settings, "cors"),
-            host_whitelist: allow_list(settings, "host-whitelist"),
+            cors: allow_list(list(settings, "cors")),
+            host_whitelist: match list(settings, "host-whitelist") {
+                hosts if hosts.is_empty() => AllowList::Any,
+                hosts => allow_list(hosts),
+            },
             log: self.log(),
             has_extensive_metrics: self.has_extensive_metrics(),
             slow_request: self.positive_span("warning-unary-request-duration"),
@@ -620,10 +623,9 @@ impl Checker<'_> {
     }
 }
 
-/// Parses a comma-separated list. `*` or an empty list allows everything.
-fn allow_list(settings: &Settings, flag: &'static str) -> AllowList {
-    let words = list(settings, flag);
-    if words.is_empty() || words.iter().any(|word| word == "*") {
+/// Returns the list of these words. `*` allows everything.
+fn allow_list(words: Vec<String>) -> AllowList {
+    if words.iter().any(|word| word == "*") {
         AllowList::Any
     } else {
         AllowList::Only(words)

@@ -11,6 +11,7 @@ use futures_lite::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::io::executor::{Queue, spawn_local, timeout};
 use crate::io::net::{Accepted, Listener, TcpStream};
+use crate::wire::origin::{has_dns_name, is_same};
 
 const CONNECTIONS_MAX: usize = 32;
 const REQUEST_BYTES_MAX: usize = 16 << 10;
@@ -41,12 +42,14 @@ pub fn single(value: f64) -> Vec<(String, f64)> {
 pub async fn serve(listener: Listener, status: impl Status) {
     // Each connection holds one more reference.
     let status = Rc::new(status);
+    let is_loopback = listener.local_addr().ip().to_canonical().is_loopback();
     let accept = |accepted: Accepted| {
         if Rc::strong_count(&status) <= CONNECTIONS_MAX {
             let status = Rc::clone(&status);
             let task = async move {
+                let responding = respond(accepted.into_stream(), &*status, is_loopback);
                 // An error concerns only this client.
-                let _ = timeout(REQUEST_TIME_MAX, respond(accepted.into_stream(), &*status)).await;
+                let _ = timeout(REQUEST_TIME_MAX, responding).await;
             };
             spawn_local(Queue::Background, task).detach();
         }
@@ -54,7 +57,7 @@ pub async fn serve(listener: Listener, status: impl Status) {
     listener.serve(accept).await;
 }
 
-async fn respond(mut stream: TcpStream, status: &impl Status) -> io::Result<()> {
+async fn respond(mut stream: TcpStream, status: &impl Status, is_loopback: bool) -> io::Result<()> {
     let (mut request, mut size) = (vec![0; REQUEST_BYTES_MAX], 0);
     while !request[..size].windows(4).any(|end| end == b"\r\n\r\n") {
         match stream.read(&mut request[size..]).await? {
@@ -64,6 +67,10 @@ async fn respond(mut stream: TcpStream, status: &impl Status) -> io::Result<()> 
     }
     // Probes may add a query, or ask for `/healthz`.
     let (code, body) = match request.split(|byte| *byte == b' ').nth(1) {
+        _ if is_from_foreign_page(&request[..size], is_loopback) => (
+            "403 Forbidden",
+            "this port serves no web pages: send the request without Origin\n".into(),
+        ),
         Some(path) if path.starts_with(b"/metrics") => ("200 OK", encode(status)),
         Some(path) if path.starts_with(b"/health") => match status.fault() {
             None => ("200 OK", "ok\n".into()),
@@ -83,6 +90,18 @@ async fn respond(mut stream: TcpStream, status: &impl Status) -> io::Result<()> 
         response += &body;
     }
     stream.write_all(response.as_bytes()).await
+}
+
+fn is_from_foreign_page(request: &[u8], is_loopback: bool) -> bool {
+    let head = String::from_utf8_lossy(request);
+    let header = |wanted: &str| {
+        let lines = head.lines().take_while(|line| !line.is_empty());
+        let mut headers = lines.filter_map(|line| line.split_once(':'));
+        headers.find_map(|(name, value)| name.eq_ignore_ascii_case(wanted).then(|| value.trim()))
+    };
+    let host = header("host").unwrap_or_default();
+    header("origin")
+        .is_some_and(|origin| !is_same(origin, host) || is_loopback && has_dns_name(host))
 }
 
 fn encode<S: Status>(status: &S) -> String {

@@ -9,7 +9,8 @@ use kontiki_engine::shard::event::{Alarm, AlarmKind, Status as ShardStatus};
 use kontiki_etcd::api::status::Status;
 use kontiki_etcd::api::version;
 
-use crate::calls::config::Allowed;
+use crate::calls::config::{Allowed, EdgeConfig};
+use crate::wire::origin::{has_dns_name, host_of, is_same};
 
 /// Resource of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -375,7 +376,10 @@ pub(crate) fn checks_page(results: &[(Check, Option<String>)], verbose: bool) ->
     Page::plain(200, body)
 }
 
-/// The origin that web pages are told may read an answer.
+/// Returns the origin whose web pages may read a response.
+///
+/// A request without `Origin` must not get `*` by default: a foreign page could read that response from the browser's
+/// cache.
 pub(crate) fn allowed_origin<'a>(origins: &Allowed, origin: Option<&'a str>) -> Option<&'a str> {
     match origins {
         Allowed::Any => Some("*"),
@@ -383,9 +387,29 @@ pub(crate) fn allowed_origin<'a>(origins: &Allowed, origin: Option<&'a str>) -> 
     }
 }
 
+/// Returns the rejection of a request for another host, or from a foreign web page. It must precede every effect.
+pub(crate) fn rejection(
+    config: &EdgeConfig,
+    authority: &str,
+    origin: Option<&str>,
+) -> Option<Page> {
+    if let Some(page) = misdirected(&config.hosts, authority) {
+        return Some(page);
+    }
+    let origin = origin.filter(|origin| !config.origins.has(origin))?;
+    // With a list of hosts, this host is in it.
+    let may_be_rebound =
+        config.is_loopback_only && config.hosts == Allowed::Any && has_dns_name(authority);
+    (may_be_rebound || !is_same(origin, authority)).then(|| {
+        let body = "This member rejects requests from the web page in the Origin header.\nTo allow that page, add its \
+                    origin to --cors.\n";
+        Page::plain(403, body.to_owned())
+    })
+}
+
 /// The refusal of a request that was meant for another host, or for none: a web page may have led a
 /// browser here under a name of its own.
-pub(crate) fn misdirected(hosts: &Allowed, authority: &str) -> Option<Page> {
+fn misdirected(hosts: &Allowed, authority: &str) -> Option<Page> {
     let host = host_of(authority);
     (!hosts.has(host)).then(|| {
         let body = format!(
@@ -408,22 +432,6 @@ pub(crate) fn check_hosts<'a>(
         (None, None) if is_needed => Err(Refusal::HostMissing),
         (Some(host), None) if !host.iter().all(is_valid) => Err(Refusal::HostMalformed),
         _ => Ok(()),
-    }
-}
-
-/// An authority without its port; brackets go with it, as in Go.
-fn host_of(authority: &str) -> &str {
-    let Some((host, port)) = authority.rsplit_once(':') else {
-        return authority;
-    };
-    match host
-        .strip_prefix('[')
-        .and_then(|host| host.strip_suffix(']'))
-    {
-        Some(address) => address,
-        // Several colons and no brackets: an address alone.
-        None if host.contains(':') || port.contains(']') => authority,
-        None => host,
     }
 }
 
@@ -545,6 +553,61 @@ mod tests {
         assert_eq!(allowed_origin(&these, Some("http://a")), Some("http://a"));
         assert_eq!(allowed_origin(&these, Some("http://b")), None);
         assert_eq!(allowed_origin(&these, None), None);
+    }
+
+    /// Goal: only the member's own pages and listed ones pass. On loopback, a DNS name proves nothing unless it is listed.
+    #[test]
+    fn foreign_pages() {
+        let these = |name: &str| Allowed::These(vec![name.to_owned()]);
+        let local = || EdgeConfig {
+            is_loopback_only: true,
+            ..EdgeConfig::default()
+        };
+        let configs = [
+            EdgeConfig::default(),
+            local(),
+            EdgeConfig {
+                origins: these("http://app"),
+                ..local()
+            },
+            EdgeConfig {
+                origins: Allowed::Any,
+                ..local()
+            },
+            EdgeConfig {
+                hosts: these("db"),
+                ..local()
+            },
+        ];
+        for (authority, origin, expected) in [
+            ("db:1", None, [200; 5]),
+            ("db:1", Some("http://db:1"), [200, 403, 403, 200, 200]),
+            ("db:1", Some("https://DB:1"), [200, 403, 403, 200, 200]),
+            ("db:1", Some("http://app"), [403, 403, 200, 200, 403]),
+            ("db:1", Some("http://db:2"), [403, 403, 403, 200, 403]),
+            ("db:1", Some("null"), [403, 403, 403, 200, 403]),
+            ("", Some("file://"), [403, 403, 403, 200, 421]),
+            (
+                "localhost:1",
+                Some("http://localhost:1"),
+                [200, 200, 200, 200, 421],
+            ),
+            (
+                "10.0.0.1:1",
+                Some("http://10.0.0.1:1"),
+                [200, 200, 200, 200, 421],
+            ),
+            ("[::1]", Some("http://[::1]"), [200, 200, 200, 200, 421]),
+            (
+                "localhost.a:1",
+                Some("http://localhost.a:1"),
+                [200, 403, 403, 200, 421],
+            ),
+        ] {
+            let status =
+                |config| rejection(config, authority, origin).map_or(200, |page| page.status);
+            assert_eq!(configs.each_ref().map(status), expected, "{origin:?}");
+        }
     }
 
     /// Goal: one valid host, and none only where HTTP allows it.

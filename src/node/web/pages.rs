@@ -129,7 +129,7 @@ impl Pages {
         mut body: Option<RequestBody>,
     ) -> Reply {
         let config = &self.edge.config;
-        if let Some(page) = http::misdirected(&config.hosts, request.authority) {
+        if let Some(page) = http::rejection(config, request.authority, request.origin) {
             return page.into();
         }
         if let Some(body) = &mut body {

@@ -5,6 +5,7 @@
 //! connection count towards the memory of clients.
 
 pub(crate) mod grpc;
+pub(crate) mod origin;
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;

@@ -19,6 +19,7 @@ mod locks;
 mod lost_state;
 mod members;
 mod migrate;
+mod origins;
 mod peak_memory;
 mod progress;
 mod read_errors;

@@ -282,7 +282,7 @@ impl Service {
         serving: Serving,
     ) -> http::Response<ResponseBody> {
         let (request, config) = (page_request(head, self.address), &self.edge.config);
-        let accepted = match rules::misdirected(&config.hosts, request.authority) {
+        let accepted = match rules::rejection(config, request.authority, request.origin) {
             Some(page) => Err(page),
             None => upgrade::accept(head, &request, &config.origins),
         };
@@ -312,7 +312,11 @@ fn page_request(head: &http::request::Parts, address: Option<SocketAddr>) -> Pag
         path: head.uri.path(),
         query: head.uri.query(),
         authority: authority.or_else(|| header("host")).unwrap_or_default(),
-        origin: header("origin"),
+        // An origin that is not ASCII must not count as none.
+        origin: head
+            .headers
+            .get(header::ORIGIN)
+            .map(|value| value.to_str().unwrap_or_default()),
         token: header("grpc-metadata-token").or_else(|| header("authorization")),
         needs_leader: header("grpc-metadata-hasleader") == Some("true"),
         content_type: header("content-type").unwrap_or_default(),

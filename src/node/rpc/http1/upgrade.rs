@@ -9,6 +9,7 @@ use crate::calls::config::Allowed;
 use crate::web::gateway::WebSocketCall;
 use crate::web::http::Page;
 use crate::web::pages::PageRequest;
+use crate::wire::origin::is_same;
 
 /// Text that the protocol appends to the client's key.
 const KEY_SUFFIX: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
@@ -19,7 +20,7 @@ pub(super) fn is_wanted(head: &Parts) -> bool {
     has(header::UPGRADE, "websocket") && has(header::CONNECTION, "upgrade")
 }
 
-/// Checks such a request. Returns its call, and the headers of the response with the status 101.
+/// Checks such a request from an allowed origin. Returns its call, and the headers of the response with the status 101.
 ///
 /// # Errors
 /// The response that rejects the request.
@@ -36,20 +37,11 @@ pub(super) fn accept(
         let text = "A WebSocket needs a GET over HTTP/1.1 with Sec-WebSocket-Key and Sec-WebSocket-Version: 13.\n";
         return Err(Page::plain(400, text.to_owned()));
     };
-    // Browsers apply no CORS rules to a WebSocket, and send cookies with that of any web page.
-    let is_own_page = |origin: &str| {
-        let authority = origin.split_once("://").map(|(_, authority)| authority);
-        authority == Some(request.authority)
-    };
-    let is_listed = |origin| *origins != Allowed::Any && origins.has(origin);
-    let is_trusted = !head.headers.contains_key(header::ORIGIN)
+    // `--cors=*` admits any web page, which must not get the use of the browser's cookie.
+    let is_trusted = *origins != Allowed::Any
         || request
             .origin
-            .is_some_and(|origin| is_own_page(origin) || is_listed(origin));
-    if !is_trusted && *origins != Allowed::Any {
-        let text = "The origin of this WebSocket is not allowed. Add it to --cors.\n";
-        return Err(Page::plain(403, text.to_owned()));
-    }
+            .is_none_or(|origin| is_same(origin, request.authority));
     let cookie = items(head, header::COOKIE, ';').find_map(|item| item.strip_prefix("token="));
     // Browsers can set no headers here, so they pass the token as a second protocol.
     let mut protocols = items(head, header::SEC_WEBSOCKET_PROTOCOL, ',');

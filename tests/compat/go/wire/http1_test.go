@@ -15,6 +15,7 @@ import (
 
 // fromHTTP1 are the intended differences of raw HTTP/1.1.
 var fromHTTP1 = []difference{
+	noOpenOrigin,
 	{"http1/head-512-kib", wholeAnswer, accepted, "431", "heads have at most 64 KiB, and 1 MiB in etcd: an idle connection must not hold that much"},
 	{"http1/body-chunked-with-length", "http.header.Connection", absent, "close", "two lengths that contradict each other: RFC 9112 wants the connection closed"},
 	{"http1/body-chunked-with-length", "http.kept", "true", "false", "as above"},

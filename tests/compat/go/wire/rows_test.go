@@ -3,6 +3,9 @@ package wire
 // claimed is the API level that kontiki claims.
 const claimed = "3.7.5"
 
+// noOpenOrigin is the default of --cors.
+var noOpenOrigin = difference{"*/*", "http.header.Access-Control-Allow-Origin", "*", absent, "only --cors lets a foreign web page read responses"}
+
 // fromBoth are the intended differences from every etcd.
 var fromBoth = []difference{
 	// Storage: kontiki keeps a log and no database file.
@@ -15,6 +18,8 @@ var fromBoth = []difference{
 	{"watch/compacted-id-is-free", "watch.0.2*", anything, absent, "etcd confirms a second time that a compacted watch has ended, when the client cancels it"},
 	{"member/http-metrics", "http.body", anything, anything, "tests/compat/go/operate compares the series"},
 	{"member/http-metrics", "http.header.Content-Length", absent, anything, "etcd sends chunks"},
+	{"member/http-cors-origin", wholeAnswer, accepted, "403", "any web page could otherwise read and delete keys"},
+	noOpenOrigin,
 }
 
 // fromNewest are the intended differences from the newest etcd.

@@ -111,7 +111,7 @@ fn defaults() {
     assert_eq!(config.keepalive.timeout, Some(Duration::from_secs(20)));
     assert_eq!(
         (config.cors, config.host_whitelist),
-        (AllowList::Any, AllowList::Any)
+        (AllowList::Only(Vec::new()), AllowList::Any)
     );
     assert_eq!(
         (config.log.level, config.log.format),

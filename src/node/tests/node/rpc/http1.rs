@@ -182,7 +182,7 @@ fn pages() {
         let health = ask("GET /health").await;
         assert_eq!(health.body, r#"{"health":"true","reason":""}"#);
         assert!(
-            health.head.contains("Access-Control-Allow-Origin: *\r\n"),
+            !health.head.contains("Access-Control-Allow-Origin"),
             "{health:?}"
         );
         let ready = ask("GET /readyz?verbose").await.body;

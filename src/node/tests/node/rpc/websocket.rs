@@ -82,13 +82,13 @@ fn fragments_ping_and_close() {
     });
 }
 
-/// Goal: a foreign web page gets no WebSocket under `--cors`, and never the use of the browser's cookie.
+/// Goal: a foreign web page gets a WebSocket only by `--cors`, and with `*` never the use of the browser's cookie.
 #[test]
 fn origins_and_cookies() {
     let check = |origins: &[&str], origin: &str, status: &str, has_token: bool| {
         run(async {
             let origins = match origins {
-                [] => Allowed::Any,
+                ["*"] => Allowed::Any,
                 these => Allowed::These(these.iter().map(|&this| this.to_owned()).collect()),
             };
             let core = start(EdgeConfig {
@@ -109,7 +109,9 @@ fn origins_and_cookies() {
         });
     };
     check(&[], "http://own:1", "101", true);
-    check(&[], "http://foreign", "101", false);
+    check(&[], "http://foreign", "403", false);
+    check(&["*"], "http://own:1", "101", true);
+    check(&["*"], "http://foreign", "101", false);
     check(&["http://listed"], "http://listed", "101", true);
     check(&["http://listed"], "http://foreign", "403", false);
     check(&["http://listed"], "http://f\u{f6}reign", "403", false);
