@@ -396,6 +396,7 @@ pub const FLAGS: &[Flag] = &[
     works("discovery-dns-server", Text, "", Kontiki, "Name server for --discovery-srv, as IP:port; those of /etc/resolv.conf by default."),
     works("replicas-file", Text, "", Kontiki, "File with the wanted number of members, 1 to 9. The pods of a StatefulSet then bootstrap, join, remove and replace members by themselves. Needs --peer-trusted-ca-file."),
     works("root-password-file", Text, "", Kontiki, "File with the password of the user root. The member enables authentication before it accepts clients, and the leader keeps the password equal to the file."),
+    works("initial-root-password-file", Text, "", Kontiki, "File with the first password of the user root, for --replicas-file. A pod that bootstraps an empty cluster enables authentication with it, except with --migrate-from. Existing data stays unchanged."),
     works("migrate-from", Text, "", Kontiki, "Client URLs of the source of `kontiki migrate`, comma-separated. The member passes its clients' calls through to them until the migration is finished."),
     works("migrate-trusted-ca-file", Text, "", Kontiki, "CA certificates of --migrate-from; the system's by default."),
     works("migrate-cert-file", Text, "", Kontiki, "Client certificates for --migrate-from, comma-separated. A client uses the one with its own common name; other clients use the first one, without its user."),

@@ -133,6 +133,8 @@ pub struct AuthSettings {
     pub certificates_name_users: bool,
     /// File with the password that the user root must have.
     pub root_password_file: Option<PathBuf>,
+    /// File with the password that root gets when this pod bootstraps an empty cluster. `None` with `--migrate-from`.
+    pub initial_root_password_file: Option<PathBuf>,
 }
 
 /// Options of `--auth-token=jwt`.

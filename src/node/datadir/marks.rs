@@ -36,10 +36,17 @@ impl Mark {
     pub const JOINED: Mark = Mark("joined");
     /// Whether the log was inside the data directory at the last start.
     pub const LOG_PLACE: Mark = Mark("log-place");
+    /// A pod has bootstrapped a cluster with `--initial-root-password-file`, and has not enabled authentication yet.
+    pub const PASSWORD_DUE: Mark = Mark("password-due");
     /// See [`super::restored`].
     pub const RESTORED: Mark = Mark("restored");
     /// Marks that describe the member, and move with its data. The others describe the directory.
-    pub const OF_MEMBER: [Mark; 3] = [Mark::LOG_PLACE, Mark::RESTORED, Mark::JOINED];
+    pub const OF_MEMBER: [Mark; 4] = [
+        Mark::LOG_PLACE,
+        Mark::RESTORED,
+        Mark::JOINED,
+        Mark::PASSWORD_DUE,
+    ];
 }
 
 impl Mark {

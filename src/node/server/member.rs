@@ -47,6 +47,8 @@ pub(super) struct Shared {
     pub(super) mail: Vec<Sender<Mail>>,
     pub(super) arrivals: Vec<Sender<Arrival>>,
     pub(super) stop: Vec<Sender<Signal>>,
+    /// Whether this start applies `--initial-root-password-file`.
+    pub(super) is_password_due: bool,
     /// Counts the root shard alone.
     pub(super) root_recovering: Countdown,
     /// Counts the cores, and with a root password the wait for authentication. Clients are accepted at zero.

@@ -224,7 +224,8 @@ pub fn run(config: Config) -> Result<(), ServerError> {
         .iter()
         .map(|shard| shard.paths.checkpoints.clone())
         .collect();
-    let has_root_password = config.auth.root_password_file.is_some();
+    let is_password_due = root_password::is_due(&config, &directory, &identity)?;
+    let has_root_password = is_password_due || config.auth.root_password_file.is_some();
     let shared = Arc::new(Shared {
         clock: Clock::new(),
         identity: shards[0].settings.identity,
@@ -249,6 +250,7 @@ pub fn run(config: Config) -> Result<(), ServerError> {
         stop: stop.clone(),
         root_recovering: Countdown::new(1),
         starting: Countdown::new(cpus.len() + usize::from(has_root_password)),
+        is_password_due,
         handing_over: Countdown::new(cpus.len()),
         draining: Countdown::new(cpus.len()),
         systemd: systemd.clone(),

@@ -1,4 +1,5 @@
 //! `--root-password-file`: enables authentication, and keeps the password of the user root equal to the file.
+//! `--initial-root-password-file` only enables it, once, in a cluster that this member has bootstrapped.
 //!
 //! Runs on the upkeep thread. The member accepts no client before its own state has authentication enabled. The
 //! password must never reach a log line or an error.
@@ -14,12 +15,18 @@ use kontiki_engine::shard::event::{
     AuthQuery, AuthResponse, Caller, LocalRequest, Refusal, Response,
 };
 
+use super::ServerError;
 use super::member::Shared;
 use super::setting_file::{self, SettingFileError};
 use super::upkeep::{PAUSE_BUSY, PAUSE_SETTLED, PAUSE_WAITING, RootShard, Warning};
 use crate::calls::recipes::{hash_password, is_password};
 use crate::config::Config;
+use crate::datadir::directory::{DataDirectory, DirectoryError};
+use crate::datadir::identity::Identity;
+use crate::datadir::marks::Mark;
 use crate::io::random::random_u128;
+
+const INITIAL_FLAG: &str = "initial-root-password-file";
 
 /// Fails a start whose file has no valid password.
 pub(super) fn check(config: &Config) -> Result<(), SettingFileError> {
@@ -27,8 +34,57 @@ pub(super) fn check(config: &Config) -> Result<(), SettingFileError> {
     file.try_for_each(|file| setting_file::password(file).map(drop))
 }
 
+/// Records whether a new member must apply the initial password. Must precede the creation of its identity: after a crash,
+/// the next start would otherwise take the cluster for existing data, and leave it open.
+pub(super) fn mark_new_member(
+    config: &Config,
+    directory: &DataDirectory,
+    is_bootstrap: bool,
+) -> Result<(), ServerError> {
+    match &config.auth.initial_root_password_file {
+        Some(file) if is_bootstrap => {
+            setting_file::password_of(INITIAL_FLAG, file)?;
+            Ok(Mark::PASSWORD_DUE.set(directory.path())?)
+        }
+        _ => Ok(Mark::PASSWORD_DUE.remove(directory.path())?),
+    }
+}
+
+/// Returns whether this start applies the initial password. Otherwise removes the mark, because clients are about to write.
+pub(super) fn is_due(
+    config: &Config,
+    directory: &DataDirectory,
+    identity: &Identity,
+) -> Result<bool, DirectoryError> {
+    if config.auth.initial_root_password_file.is_some() {
+        // Restored files may have been copied over a marked directory.
+        if Mark::PASSWORD_DUE.is_set(directory.path())? && identity.restored_from == 0 {
+            return Ok(true);
+        }
+        tracing::info!("--{INITIAL_FLAG} is not applied, because the cluster exists already");
+    }
+    Mark::PASSWORD_DUE.remove(directory.path()).map(|()| false)
+}
+
+/// Password that a member applies before it accepts clients.
+enum PasswordSource {
+    /// `--root-password-file`.
+    Kept(PathBuf),
+    /// `--initial-root-password-file`, and the data directory with [`Mark::PASSWORD_DUE`].
+    Initial { file: PathBuf, directory: PathBuf },
+}
+
+impl PasswordSource {
+    fn read(&self) -> Result<String, SettingFileError> {
+        match self {
+            PasswordSource::Kept(file) => setting_file::password(file),
+            PasswordSource::Initial { file, .. } => setting_file::password_of(INITIAL_FLAG, file),
+        }
+    }
+}
+
 pub(super) struct RootPassword {
-    file: PathBuf,
+    source: PasswordSource,
     shared: Arc<Shared>,
     is_holding_clients: bool,
     /// Password and hash that matched last. Comparing them again would cost as much as a login.
@@ -42,6 +98,8 @@ enum RoundError {
     File(#[from] SettingFileError),
     #[error(transparent)]
     Shard(#[from] Refusal),
+    #[error(transparent)]
+    Mark(#[from] DirectoryError),
     #[error("cannot read random bytes: {0}")]
     Random(#[from] io::Error),
     #[error("there is no leader")]
@@ -55,8 +113,15 @@ enum RoundError {
 
 impl RootPassword {
     pub(super) fn new(config: &Config, shared: &Arc<Shared>) -> Option<RootPassword> {
+        let source = match config.auth.initial_root_password_file.clone() {
+            Some(file) if shared.is_password_due => PasswordSource::Initial {
+                file,
+                directory: config.data_dir.clone(),
+            },
+            _ => PasswordSource::Kept(config.auth.root_password_file.clone()?),
+        };
         Some(RootPassword {
-            file: config.auth.root_password_file.clone()?,
+            source,
             shared: Arc::clone(shared),
             is_holding_clients: true,
             matched: None,
@@ -88,6 +153,10 @@ impl RootPassword {
         shard: &mut RootShard,
         leader: MemberId,
     ) -> Result<Duration, RoundError> {
+        let is_kept = matches!(self.source, PasswordSource::Kept(_));
+        if !is_kept && !self.is_holding_clients {
+            return Ok(PAUSE_SETTLED);
+        }
         // This check is local, so a member without a leader passes it too.
         let anonymous = shard.ask_as(Caller::Anonymous, LocalRequest::RequireRoot.into());
         match anonymous.await {
@@ -96,10 +165,13 @@ impl RootPassword {
             Ok(_) if leader == MemberId(0) => return Err(RoundError::NoLeader),
             Ok(_) => return self.enable(shard).await.map(|()| PAUSE_BUSY),
         }
+        if let PasswordSource::Initial { directory, .. } = &self.source {
+            Mark::PASSWORD_DUE.remove(directory)?;
+        }
         if std::mem::take(&mut self.is_holding_clients) {
             self.shared.starting.complete();
         }
-        if leader == self.shared.identity.member {
+        if is_kept && leader == self.shared.identity.member {
             self.update(shard).await?;
         }
         Ok(PAUSE_SETTLED)
@@ -113,7 +185,7 @@ impl RootPassword {
         {
             return Ok(());
         }
-        let password = self.hash(&setting_file::password(&self.file)?)?;
+        let password = self.hash(&self.source.read()?)?;
         let root = || ROOT.to_owned();
         let changes = [
             // A user that was added without a password cannot get one.
@@ -136,12 +208,12 @@ impl RootPassword {
                 Err(error) => return Err(error.into()),
             }
         }
-        tracing::info!("enabled authentication with the password in --root-password-file");
+        tracing::info!("enabled authentication with the root password from its file");
         Ok(())
     }
 
     async fn update(&mut self, shard: &mut RootShard) -> Result<(), RoundError> {
-        let password = setting_file::password(&self.file)?;
+        let password = self.source.read()?;
         let query = AuthQuery::Password(ROOT.to_owned());
         let response = match shard.ask(query).await {
             Err(Refusal::Auth(AuthError::NoPassword)) => return Err(RoundError::NoPassword),

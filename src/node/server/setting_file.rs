@@ -25,8 +25,8 @@ pub enum SettingFileError {
     },
     #[error("--replicas-file: {} must hold one number from 1 to {REPLICAS_MAX}, in UTF-8", .0.display())]
     Replicas(PathBuf),
-    #[error("--root-password-file: {} must hold one line of 1 to {PASSWORD_BYTES_MAX} bytes, in UTF-8", .0.display())]
-    Password(PathBuf),
+    #[error("--{flag}: {} must hold one line of 1 to {PASSWORD_BYTES_MAX} bytes, in UTF-8", path.display())]
+    Password { flag: &'static str, path: PathBuf },
 }
 
 /// Reads the wanted number of members.
@@ -37,9 +37,17 @@ pub(super) fn replicas(path: &Path) -> Result<usize, SettingFileError> {
 
 /// Reads the password of the user root.
 pub fn password(path: &Path) -> Result<String, SettingFileError> {
-    let bytes = read("root-password-file", path)?;
+    password_of("root-password-file", path)
+}
+
+/// Reads the password in the file of a flag.
+pub(super) fn password_of(flag: &'static str, path: &Path) -> Result<String, SettingFileError> {
+    let bytes = read(flag, path)?;
     let password = parse_password(&bytes).map(str::to_owned);
-    password.ok_or_else(|| SettingFileError::Password(path.to_owned()))
+    password.ok_or_else(|| SettingFileError::Password {
+        flag,
+        path: path.to_owned(),
+    })
 }
 
 fn read(flag: &'static str, path: &Path) -> Result<Vec<u8>, SettingFileError> {

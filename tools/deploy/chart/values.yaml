@@ -52,8 +52,11 @@ tls:
     # Requires a certificate of the same CA from each client.
     requireCertificates: false
 
-# Secret with the password of the user root. If it is set, authentication is enabled.
 rootPassword:
+  # Without secretName, `helm install` generates a password in the Secret RELEASE-kontiki-root. It enables authentication
+  # only in a new, empty cluster. With false, every client of a new cluster has full access.
+  generate: true
+  # Your own Secret with the password of the user root, and its key. It enables authentication for existing data too.
   secretName: ""
   key: password
 

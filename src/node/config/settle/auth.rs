@@ -1,9 +1,11 @@
 //! The flags for tokens and passwords.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use super::Checker;
+use crate::config::sources::no_effect;
 use crate::config::{AuthSettings, JwtSettings, Kind, Notice, Value};
 
 /// Lifetime of both kinds of tokens, unless it is set.
@@ -39,7 +41,28 @@ impl Checker<'_> {
             },
             certificates_name_users: self.settings.bool("client-cert-auth"),
             root_password_file: self.path("root-password-file"),
+            initial_root_password_file: self.initial_root_password_file(),
         }
+    }
+
+    fn initial_root_password_file(&mut self) -> Option<PathBuf> {
+        const FLAG: &str = "initial-root-password-file";
+        let file = self.path(FLAG)?;
+        // Only such a pod knows that its cluster is new. Any other empty member may have lost its data.
+        if self.path("replicas-file").is_none() {
+            self.needs(FLAG, "replicas-file");
+        }
+        if self.path("root-password-file").is_some() {
+            self.conflicts(FLAG, "root-password-file");
+        }
+        if self.settings.text("migrate-from").is_empty() {
+            return Some(file);
+        }
+        let why = "with --migrate-from, users and passwords come from the source";
+        self.report
+            .notices
+            .push(no_effect(&self.settings.given(FLAG), why));
+        None
     }
 }
 

@@ -20,6 +20,7 @@ use super::volume;
 use crate::config::{Config, REPLICAS_MAX, StatefulSet};
 use crate::datadir::directory::{DataDirectory, DirectoryError};
 use crate::datadir::identity::Identity;
+use crate::datadir::marks::Mark;
 use crate::datadir::removed;
 use crate::io::random::random_u64;
 use crate::server::setting_file::{self, SettingFileError};
@@ -33,6 +34,7 @@ pub(in crate::server) struct Scaler {
     set: StatefulSet,
     tls: Arc<Tls>,
     own: Own,
+    data_directory: PathBuf,
     log_directory: PathBuf,
     /// Survey of the previous round, if this member was the leader then.
     earlier: Vec<Pod>,
@@ -45,6 +47,8 @@ enum RoundError {
     File(#[from] SettingFileError),
     #[error(transparent)]
     Shard(#[from] Refusal),
+    #[error(transparent)]
+    Mark(#[from] DirectoryError),
     #[error("cannot read random bytes: {0}")]
     Random(#[from] io::Error),
     #[error("{0}")]
@@ -65,6 +69,7 @@ impl Scaler {
             set,
             tls,
             own: volume::own(directory, identity)?,
+            data_directory: directory.path().to_owned(),
             log_directory: directory.log_path(ShardId::ROOT),
             earlier: Vec::new(),
             warning: Warning::default(),
@@ -106,6 +111,10 @@ impl Scaler {
         figures: &Figures,
         earlier: &[Pod],
     ) -> Result<Duration, RoundError> {
+        // A pod that joined now would accept clients without a login.
+        if Mark::PASSWORD_DUE.is_set(&self.data_directory)? {
+            return Ok(PAUSE_WAITING);
+        }
         let Response::MemberList(members) = shard.ask(ReadRequest::MemberList).await? else {
             unreachable!("the response to a request has its kind");
         };

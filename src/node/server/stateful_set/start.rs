@@ -23,7 +23,8 @@ use crate::offline::origin::Origin;
 use crate::server::join::Place;
 use crate::server::upkeep::{PAUSE_WAITING, Warning};
 use crate::server::{
-    JoinFailure, ServerError, bootstrap, open_socket, setting_file, start_peer_tls, system,
+    JoinFailure, ServerError, bootstrap, open_socket, root_password, setting_file, start_peer_tls,
+    system,
 };
 use crate::tls::Tls;
 use crate::transport::join::{self, ClusterView};
@@ -181,6 +182,7 @@ impl Pod<'_> {
         let Pod {
             config, directory, ..
         } = *self;
+        root_password::mark_new_member(config, directory, place.is_none())?;
         let origin = if let Some(place) = place {
             volume::store_joined(directory, place.member, place.view.index)?;
             bootstrap::join(place)?.0

@@ -29,6 +29,8 @@ const (
 	chartPath = "../../../../tools/deploy/chart"
 	apiToken  = "admin-token"
 	image     = "image.repository=registry.example:5000/kontiki"
+	// noPassword lets the chart render without access to the cluster.
+	noPassword = "rootPassword.generate=false"
 )
 
 // TestMain starts the tests again as the first process of new namespaces.
@@ -65,6 +67,8 @@ func TestChart(t *testing.T) {
 		"FitsOtherPlatforms":     fitsOtherPlatforms,
 		"SeparatesPorts":         separatesPorts,
 		"FollowsUpgrades":        followsUpgrades,
+		"GeneratesPassword":      generatesPassword,
+		"KeepsOpenDataOpen":      keepsOpenDataOpen,
 		"Scales":                 scales,
 		"RejoinsAndUpdates":      rejoinsAndUpdates,
 		"FoundsNoSecondCluster":  foundsNoSecondCluster,

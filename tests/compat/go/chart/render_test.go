@@ -42,7 +42,7 @@ func acceptedByTheAPIServer(t *testing.T, k *kubernetes) {
 	checkFails(t, create("v1", "Pod", "{metadata: {name: a}, spec: {containers: [{name: a, image: a}]}}", nil), "violates PodSecurity")
 
 	for expected, values := range map[string][]string{
-		"ConfigMap PodDisruptionBudget Secret Service Service StatefulSet": nil,
+		"ConfigMap PodDisruptionBudget Secret Service Service StatefulSet": {noPassword},
 		"Certificate Certificate ConfigMap CronJob Deployment PersistentVolumeClaim PodDisruptionBudget PrometheusRule Service Service Service ServiceMonitor ServiceMonitor StatefulSet": {
 			"replicas=5", "tls.issuerRef.name=ca", "tls.issuerRef.kind=ClusterIssuer", "tls.client.enabled=true", "tls.client.requireCertificates=true",
 			"rootPassword.secretName=root", "backup.enabled=true", "serviceMonitor.enabled=true", "serviceMonitor.labels.release=prometheus",
@@ -53,7 +53,7 @@ func acceptedByTheAPIServer(t *testing.T, k *kubernetes) {
 		"ConfigMap CronJob Service Service StatefulSet": {
 			"tls.peer.secretName=peers", "tls.client.enabled=true", "tls.client.secretName=clients", "podDisruptionBudget.enabled=false",
 			"backup.enabled=true", "backup.claimName=mine", "image.pullSecrets={registry}", "nodeSelector.disk=ssd", "tolerations[0].operator=Exists",
-			"podLabels.a=b", "podIds.enabled=false",
+			"podLabels.a=b", "podIds.enabled=false", noPassword,
 			"podAnnotations.a=b", "service.type=LoadBalancer", "service.annotations.a=b", "priorityClassName=system-cluster-critical",
 		},
 	} {
@@ -109,6 +109,7 @@ func rejectsMistakes(t *testing.T, k *kubernetes) {
 		"enabled=false":                  "condition: kontiki.enabled",
 		"podIds.runAsUser=0":             "/podIds/runAsUser",
 		"tls.client.issuerRef.name=a":    "need tls.client.enabled",
+		"rootPassword.generate=true":     "set rootPassword.secretName to your own Secret, or rootPassword.generate=false",
 		"replicas=0":                     "/replicas",
 		"replicas=10":                    "/replicas",
 		"tls.client.enable=true":         "'enable' not allowed",
@@ -122,7 +123,7 @@ func rejectsMistakes(t *testing.T, k *kubernetes) {
 		`podLabels.app\.kubernetes\.io/name=a`:                          "from podLabels",
 		"continuousBackup.target=s3://a,continuousBackup.secretName=s3": "set continuousBackup.caSecretName",
 	} {
-		_, err := k.helm(append([]string{"template", "db", chartPath}, sets(image, value)...)...)
+		_, err := k.helm(append([]string{"template", "db", chartPath}, sets(image, noPassword, value)...)...)
 		checkFails(t, err, text)
 	}
 }
@@ -170,7 +171,7 @@ func fitsOtherPlatforms(t *testing.T, k *kubernetes) {
   dependencies: [{name: kontiki, version: "*", condition: kontiki.enabled}]}`), 0o600))
 	expect := func(values, pattern string, count int) {
 		t.Helper()
-		check(t, os.WriteFile(parent+"/values.yaml", []byte(`kontiki: {image: {repository: a}, backup: {enabled: true},
+		check(t, os.WriteFile(parent+"/values.yaml", []byte(`kontiki: {image: {repository: a}, backup: {enabled: true}, rootPassword: {generate: false},
   continuousBackup: {target: "s3://a", secretName: a, caSecretName: a}, `+values+"}"), 0o600))
 		rendered, err := k.helm("template", "db", parent)
 		check(t, err)
@@ -193,7 +194,7 @@ func separatesPorts(t *testing.T, k *kubernetes) {
 		"tls.peer.issuerRef.name=a,tls.client.issuerRef.name=b": "client b peer a",
 		"tls.peer.issuerRef.name=b":                             "peer b",
 	} {
-		rendered, err := k.helm(append([]string{"template", "db", chartPath}, sets(image, "tls.client.enabled=true", values)...)...)
+		rendered, err := k.helm(append([]string{"template", "db", chartPath}, sets(image, noPassword, "tls.client.enabled=true", values)...)...)
 		check(t, err)
 		allowed := regexp.MustCompile(`--peer-cert-allowed-hostname=(\S+)`).FindStringSubmatch(rendered)[1]
 		var issuers []string

@@ -21,18 +21,7 @@ func scales(t *testing.T, k *kubernetes) {
 	r.setPassword(passwordStem + "one")
 	r.trust()
 	r.start(0)
-	anonymous := r.newClient()
-	anonymous.password = ""
-	member.Await(t, func() error {
-		err := anonymous.call("kv/put", map[string][]byte{"key": []byte("/b/early")}, nil)
-		if err == nil {
-			t.Fatal("a client without a login has written")
-		}
-		if strings.Contains(err.Error(), "user name is empty") {
-			return nil
-		}
-		return err
-	})
+	r.awaitLoginRequired()
 	first := r.awaitMembers()
 	writes := r.startLoad()
 	settle := func() []string {
@@ -131,7 +120,7 @@ func restoresBackup(t *testing.T, r *release, keys []string) {
 // Goal: a running member that an operator removes joins again. A rolling update enables authentication, and a new password in
 // the Secret takes effect.
 func rejoinsAndUpdates(t *testing.T, k *kubernetes) {
-	r := k.install(t, "replicas=3")
+	r := k.install(t, "replicas=3", noPassword)
 	r.start(0, 1, 2)
 	before := r.awaitMembers()
 	writes := r.startLoad()
@@ -184,6 +173,7 @@ func checkSetAside(t *testing.T, r *release, ordinal int) {
 // Goal: empty pods never found a cluster beside a member, however it is hidden. The manual's ways back to a majority work.
 func foundsNoSecondCluster(t *testing.T, k *kubernetes) {
 	r := k.install(t, "replicas=3")
+	r.password = r.generatedPassword()
 	r.start(0, 1, 2)
 	ids := r.awaitMembers()
 	writes := r.startLoad()

@@ -27,6 +27,33 @@
 {{ .Values.tls.client.secretName | default (printf "%s-client-tls" (include "kontiki.name" .)) }}
 {{- end }}
 
+{{/*
+Name of the Secret with the generated root password, or nothing. An upgrade never adds it: the clients of that release
+have no password. `helm upgrade --reuse-values` from an older chart has no value `generate`.
+*/}}
+{{- define "kontiki.generatedRootSecret" -}}
+{{- if and .Values.rootPassword.generate (not .Values.rootPassword.secretName) -}}
+{{- $name := printf "%s-root" (include "kontiki.name" .) -}}
+{{- if lookup "v1" "Secret" .Release.Namespace $name -}}
+{{- $name -}}
+{{- else if not (lookup "v1" "Secret" .Release.Namespace "") -}}
+{{- /* With access to the cluster, even a list without items is not empty. */ -}}
+{{- fail "the chart cannot look up its root password, as with `helm template`, Argo CD or --dry-run=client, and would generate another one each time: set rootPassword.secretName to your own Secret, or rootPassword.generate=false to run without a password" -}}
+{{- else if .Release.IsInstall -}}
+{{- $name -}}
+{{- end -}}
+{{- end -}}
+{{- end }}
+
+{{/* Name of the Secret with the root password, or nothing, and its key. */}}
+{{- define "kontiki.rootSecret" -}}
+{{ .Values.rootPassword.secretName | default (include "kontiki.generatedRootSecret" .) }}
+{{- end }}
+
+{{- define "kontiki.rootKey" -}}
+{{ empty .Values.rootPassword.secretName | ternary "password" .Values.rootPassword.key }}
+{{- end }}
+
 {{- define "kontiki.releaseLabels" -}}
 app.kubernetes.io/name: kontiki
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
@@ -119,17 +146,17 @@ resources:
 - --cert=/etc/kontiki/client/tls.crt
 - --key=/etc/kontiki/client/tls.key
 {{- end }}
-{{- if .Values.rootPassword.secretName }}
+{{- if include "kontiki.rootSecret" . }}
 - --user=root
 {{- end }}
 {{- end }}
 
 {{- define "kontiki.backupEnv" -}}
-{{- with .Values.rootPassword.secretName -}}
+{{- with include "kontiki.rootSecret" . -}}
 env:
   - name: ETCDCTL_PASSWORD
     valueFrom:
-      secretKeyRef: {name: {{ quote . }}, key: {{ quote $.Values.rootPassword.key }}}
+      secretKeyRef: {name: {{ quote . }}, key: {{ include "kontiki.rootKey" $ | quote }}}
 {{- end }}
 {{- end }}
 

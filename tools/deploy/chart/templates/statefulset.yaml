@@ -2,6 +2,7 @@
 {{- $domain := include "kontiki.peerDomain" . }}
 {{- $scheme := include "kontiki.clientScheme" . }}
 {{- $tls := .Values.tls }}
+{{- $root := include "kontiki.rootSecret" . }}
 {{- if eq (toString .Values.enabled) "false" }}
 {{- fail "enabled=false needs `condition: kontiki.enabled` in the dependencies of the parent chart" }}
 {{- end }}
@@ -81,6 +82,8 @@ spec:
             {{- end }}
             {{- if .Values.rootPassword.secretName }}
             - --root-password-file=/etc/kontiki/root/password
+            {{- else if $root }}
+            - --initial-root-password-file=/etc/kontiki/root/password
             {{- end }}
             {{- with .Values.shardPrefixes }}
             - {{ printf "--shard-prefixes=%s" (join "," .) | replace "$" "$$" | quote }}
@@ -122,7 +125,7 @@ spec:
             {{- if .Values.tls.client.enabled }}
             - {name: client, mountPath: /etc/kontiki/client, readOnly: true}
             {{- end }}
-            {{- if .Values.rootPassword.secretName }}
+            {{- if $root }}
             - {name: root, mountPath: /etc/kontiki/root, readOnly: true}
             {{- end }}
       volumes:
@@ -139,13 +142,17 @@ spec:
             secretName: {{ include "kontiki.clientSecret" . | quote }}
             defaultMode: 288
         {{- end }}
-        {{- with .Values.rootPassword.secretName }}
+        {{- with $root }}
         - name: root
           secret:
             secretName: {{ quote . }}
             defaultMode: 288
+            {{- if not $.Values.rootPassword.secretName }}
+            # Only a bootstrap needs the generated password, and fails without it.
+            optional: true
+            {{- end }}
             items:
-              - {key: {{ quote $.Values.rootPassword.key }}, path: password}
+              - {key: {{ include "kontiki.rootKey" $ | quote }}, path: password}
         {{- end }}
   # Kubernetes keeps the claims of removed pods. After a scale-down that lost the majority, they are the way back.
   volumeClaimTemplates:

@@ -48,3 +48,26 @@ fn rejects_what_cannot_work() {
         check(flag, &format!("does not work with {flag}"));
     }
 }
+
+/// Goal: only a pod takes an initial password, and neither beside another one nor for a migration.
+#[test]
+fn initial_password() {
+    const FLAG: &str = "--initial-root-password-file=first";
+    let file = |more: &str| {
+        run(&format!("{POD} {FLAG} {more}"))
+            .auth
+            .initial_root_password_file
+    };
+    assert_eq!(file("--name=a"), Some("first".into()));
+    assert_eq!(file("--migrate-from=http://a:2379"), None);
+    for (flags, expected) in [
+        (FLAG.to_owned(), "needs --replicas-file"),
+        (
+            format!("{POD} {FLAG} --root-password-file=a"),
+            "does not work with",
+        ),
+    ] {
+        let text = errors(&flags, &[], None).to_string();
+        assert!(text.contains(expected), "{flags}: {text}");
+    }
+}
