@@ -6,8 +6,6 @@ use crate::wire::{MemberFacts as _, Metrics};
 
 /// The puts take at most this part of the free quota and budget.
 const FREE_DIVISOR: f64 = 10.0;
-/// Bytes of a stored version beside its key and value, with the room for its deletion.
-const VERSION_BYTES: u64 = 160;
 /// Part of the remaining puts that one rate may take, so that the later ones can still narrow the result.
 const STEP_DIVISOR: f64 = 4.0;
 /// Shortest time of one rate, with its warm-up.
@@ -26,13 +24,6 @@ pub(super) fn bytes_max(page: &Metrics) -> Option<u64> {
     )?;
     let budget = free("kontiki_memory_budget_bytes", "kontiki_memory_used_bytes");
     Some((quota.min(budget.unwrap_or(quota)) / FREE_DIVISOR) as u64)
-}
-
-/// Returns an upper bound for the space of one put. Kontiki's allocator rounds up by a quarter, and etcd's pages may be half
-/// empty.
-pub(super) fn put_bytes(program: &str, size_bytes: u64) -> u64 {
-    let quarters = if program == "kontiki" { 5 } else { 8 };
-    size_bytes * quarters / 4 + VERSION_BYTES
 }
 
 /// Returns whether a member keeps a fixed number of revisions; `None` if it does not tell.

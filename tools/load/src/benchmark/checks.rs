@@ -85,7 +85,7 @@ impl Prepared<'_> {
         if spec.compact {
             run::check_compaction(&self.load, &self.survey, "--compact")?;
         }
-        let put_bytes = |size_bytes| allowance::put_bytes(&self.survey.target.program, size_bytes);
+        let put_bytes = |size_bytes| run::put_bytes(&self.survey.target.program, size_bytes);
         let probes =
             self.failover_spec().map_or(0, |it| it.puts_max()) * self.survey.up.len() as u64;
         // Each key is also created and deleted.

@@ -15,7 +15,7 @@ use crate::output::note;
 use crate::report::number::counted;
 use crate::run::{Reached, Survey};
 use crate::wire::{Access, Endpoint, Method};
-use crate::workload::{PREFIX_DEFAULT, messages};
+use crate::workload::{PREFIX_DEFAULT, messages, own_prefix};
 
 /// Limit of keys in one read and one deletion.
 const PAGE_KEYS_MAX: i64 = 5_000;
@@ -24,8 +24,8 @@ const CALL_TIME_MAX: Duration = Duration::from_secs(15);
 /// Command line of `kontiki-load clean`.
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct Arguments {
-    /// Prefix of the load. Only keys that continue with nothing but digits are deleted.
-    #[arg(long, default_value = PREFIX_DEFAULT, value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    /// Prefix of the load. Unless it contains kontiki-load, kontiki-load/ is appended.
+    #[arg(long, default_value = PREFIX_DEFAULT, value_parser = own_prefix)]
     prefix: String,
     #[command(flatten)]
     connect: ConnectFlags,

@@ -183,7 +183,7 @@ struct Keys {
     /// Puts every key once before the load. Default for loads with reads, swaps or deletions.
     #[arg(long, conflicts_with = "no_fill")]
     fill: bool,
-    /// Uses the existing keys.
+    /// Uses the keys of an earlier load.
     #[arg(long)]
     no_fill: bool,
     /// Deletes the keys afterwards, as `kontiki-load clean` does.
@@ -347,15 +347,6 @@ impl LoadArguments {
     fn spec(&self, workload: WorkloadSpec) -> Result<RunSpec, Failure> {
         let shape = &self.shape;
         at_least("--keys", workload.keys.count, 1)?;
-        if workload.keys.prefix.is_empty() {
-            return Err(
-                "--prefix must not be empty, so that the load touches no other keys".into(),
-            );
-        }
-        if self.keys.clean && !workload.keys.prefix.contains("kontiki-load") {
-            return Err("--clean deletes all numbered keys under the prefix, so --prefix must contain kontiki-load; \
-                otherwise run `kontiki-load clean` afterwards".into());
-        }
         let in_flight =
             shape
                 .clients
@@ -407,6 +398,7 @@ impl LoadArguments {
             announces: !self.quiet || !self.connect.names_cluster(),
             reports_members: true,
             reads_metrics: !self.no_metrics,
+            spares_quota: true,
             leader_only: shape.target == TargetArgument::Leader,
             workload,
             shape: match shape.rate.first().copied() {

@@ -7,6 +7,7 @@ mod edges;
 mod expected;
 mod link;
 mod observe;
+mod quota;
 mod ramp;
 mod record;
 mod recordings;
@@ -44,12 +45,14 @@ use crate::workload::{Kind, WorkloadSpec};
 use calls::{SECOND_NS, Window};
 use edges::Edges;
 use link::Destination;
+use quota::Allowance;
 use record::Recorder;
 use worker::{Ending, Plan, Worker, WorkerEvent};
 
 pub(crate) use calls::WRONG_ANSWER;
 pub use compact::Compactions;
 pub(crate) use compact::{check_compaction, compact_all, compact_regularly};
+pub(crate) use quota::{Gauge, put_bytes};
 pub use ramp::ramp;
 pub(crate) use ramp::search;
 pub use record::{RecordClock, RecordSpec};
@@ -85,6 +88,8 @@ pub struct RunSpec {
     pub reports_members: bool,
     /// Whether the members' `/metrics` are read.
     pub reads_metrics: bool,
+    /// Whether the writes stop before the cluster's quota.
+    pub spares_quota: bool,
     /// Whether only the leader gets load.
     pub leader_only: bool,
     pub workload: WorkloadSpec,
@@ -134,6 +139,7 @@ impl RunSpec {
             announces: false,
             reports_members: false,
             reads_metrics: false,
+            spares_quota: false,
             leader_only: false,
             workload,
             shape,
@@ -307,6 +313,9 @@ pub(crate) fn run_told(
     let shard = found.shard_of(spec);
     let mut watched = Watched::new(&spec.server_pids)?;
     let places = destinations(spec, &found)?;
+    let is_limited = spec.spares_quota && (spec.workload.fill || spec.workload.writes());
+    let allowance = is_limited.then(|| Allowance::start(spec, &found));
+    let allowance = allowance.transpose()?;
     let epoch = match (&spec.record, &spec.successes) {
         (Some(record), _) => record.clock.zero,
         (None, Some(successes)) => successes.zero(),
@@ -317,7 +326,7 @@ pub(crate) fn run_told(
         None => None,
     };
     let mut result = RunResult::begin(&spec.label);
-    let plan = Arc::new(Plan::new(spec, places, epoch));
+    let plan = Arc::new(Plan::new(spec, places, epoch, allowance));
     let workers = Workers::start(&plan, stop, record.as_ref())?;
     if let Some(successes) = &spec.successes {
         successes.begin(plan.now_ns());
@@ -556,6 +565,12 @@ impl Coordinator<'_> {
             result.end_early("interrupted");
         }
         let endings = self.endings.iter();
+        if let Some(why) = endings.clone().find_map(|ending| ending.refusal.as_ref()) {
+            result.end_early(why);
+        } else if endings.clone().any(|ending| ending.has_waited) {
+            let note = "near the quota, the load has waited for the members' sizes: the figures are unreliable";
+            result.notes.push(note.into());
+        }
         for why in endings.clone().flat_map(|ending| &ending.down) {
             result.end_early(format!("a connection is down at the end: {why}"));
         }
@@ -740,7 +755,7 @@ fn describe(spec: &RunSpec, connections: usize, thread_count: usize) -> Workload
         facts.add("generator spins", true);
     }
     facts.add("keys", workload.keys.count);
-    facts.add("bytes of a key", workload.keys.size_bytes);
+    facts.add("bytes of a key", workload.keys.key_bytes());
     facts.add(
         "bytes of a value",
         format!("{} to {}", values.size_min, values.size_max),

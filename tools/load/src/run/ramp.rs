@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::{RunError, RunSpec, run, whole_ns};
+use super::{RunError, RunSpec, quota, run, whole_ns};
 use crate::output::note;
 use crate::progress::time_left;
 use crate::result::{Generator, Latency, OpResult, RampStep, RunResult};
@@ -54,7 +54,11 @@ pub(crate) fn search(
             last = Some(result);
             continue;
         }
-        if result.generators.iter().any(|it| it.fault.is_some()) {
+        let is_full = result
+            .partial
+            .as_ref()
+            .is_some_and(|why| why.starts_with(quota::STOPPED));
+        if is_full || result.generators.iter().any(|it| it.fault.is_some()) {
             failure = result
                 .partial
                 .as_ref()

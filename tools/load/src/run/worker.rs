@@ -26,6 +26,7 @@ use super::calls::{CallTable, SECOND_NS, Window};
 use super::edges::Edges;
 use super::expected::ExpectedEvents;
 use super::link::{Destination, Link};
+use super::quota::Allowance;
 use super::record::Recorder;
 use super::spread::{Spread, share};
 
@@ -55,10 +56,17 @@ pub(super) struct Plan {
     /// Events that the watchers of all threads must still see.
     expected: Arc<ExpectedEvents>,
     revisions: Revisions,
+    /// `None` if the quota does not limit the run.
+    allowance: Option<Allowance>,
 }
 
 impl Plan {
-    pub(super) fn new(spec: &RunSpec, places: Vec<Destination>, epoch: Instant) -> Plan {
+    pub(super) fn new(
+        spec: &RunSpec,
+        places: Vec<Destination>,
+        epoch: Instant,
+        allowance: Option<Allowance>,
+    ) -> Plan {
         let connections = spec.connections.max(1);
         let worker_count = spec.threads.clamp(1, connections);
         let expected = ExpectedEvents::new(spec.workload.watched_keys, worker_count);
@@ -71,6 +79,7 @@ impl Plan {
             edges: Edges::new(),
             expected: Arc::new(expected),
             revisions: Revisions::new(&spec.workload),
+            allowance,
         }
     }
 
@@ -115,6 +124,9 @@ pub(super) struct Ending {
     pub(super) last_success_ns: u64,
     /// Reasons of connections that are down at the end.
     pub(super) down: Vec<String>,
+    /// Whether operations have waited for the allowance, and the reason if it has ended them.
+    pub(super) has_waited: bool,
+    pub(super) refusal: Option<String>,
     pub(super) parts: Option<Box<LatencyParts>>,
     /// Requests by member.
     pub(super) members: Vec<OpResult>,
@@ -128,6 +140,7 @@ pub(super) struct Worker {
     number: usize,
     /// Number of operations that this thread may still start.
     operations_left: usize,
+    allowance: Option<Allowance>,
     poller: OwnedFd,
     links: Vec<Link>,
     calls: CallTable,
@@ -204,6 +217,7 @@ impl Worker {
             operations_left: spec
                 .operations_max
                 .map_or(usize::MAX, |all| own(all as usize)),
+            allowance: plan.allowance.clone(),
             poller: epoll::create(epoll::CreateFlags::CLOEXEC)?,
             calls,
             stalls: Stalls::default(),
@@ -271,6 +285,9 @@ impl Worker {
             if stop.load(Ordering::Relaxed) {
                 return Err("interrupted".into());
             }
+            if let Some(why) = self.refusal() {
+                return Err(why);
+            }
             let now_ns = self.plan.now_ns();
             let patience = match phase {
                 Phase::Fill => self.lost(now_ns),
@@ -300,6 +317,12 @@ impl Worker {
         stop: &AtomicBool,
         notes: &SyncSender<WorkerEvent>,
     ) -> Ending {
+        self.allowance
+            .take_if(|_| !self.plan.spec.workload.writes());
+        if let Some(allowance) = &mut self.allowance {
+            // The waits of the fill are not measured.
+            allowance.has_waited = false;
+        }
         self.calls.window = window;
         self.begin_ns = begin_ns;
         self.touched = (0..self.links.len()).collect();
@@ -345,7 +368,7 @@ impl Worker {
                 let _ = notes.send(WorkerEvent::Sample(self.calls.tally.hand_over(self.second)));
                 self.second = second;
             }
-            if stop.load(Ordering::Relaxed) {
+            if stop.load(Ordering::Relaxed) || self.refusal().is_some() {
                 // No operation starts any more, not even a late one.
                 until_ns = 0;
                 if let Some(successes) = &self.plan.spec.successes {
@@ -393,6 +416,8 @@ impl Worker {
         let _ = notes.send(WorkerEvent::Sample(self.calls.tally.hand_over(self.second)));
         Ending {
             thread: self.number,
+            has_waited: self.allowance.as_ref().is_some_and(|it| it.has_waited),
+            refusal: self.refusal().filter(|_| self.operations_left > 0),
             slowest: std::mem::take(&mut self.calls.slowest),
             stalls: std::mem::take(&mut self.stalls),
             parts: self.calls.parts.take(),
@@ -408,6 +433,10 @@ impl Worker {
         }
     }
 
+    fn refusal(&self) -> Option<String> {
+        self.allowance.as_ref()?.refusal()
+    }
+
     /// Tells the other threads that this one has no put in flight.
     fn tell_end(&mut self) {
         if !std::mem::replace(&mut self.told_end, true) {
@@ -419,6 +448,9 @@ impl Worker {
         let now_ns = self.plan.now_ns();
         if now_ns >= self.next_tick_ns {
             self.tick(now_ns);
+        }
+        if let Some(allowance) = &mut self.allowance {
+            allowance.settle(self.calls.open_count);
         }
         let next_ns = self.start(phase, now_ns, until_ns);
         if let Phase::Load(Some(schedule)) = phase {
@@ -606,9 +638,11 @@ impl Worker {
         now_ns
     }
 
-    fn can_start(&self, number: usize) -> bool {
+    fn can_start(&mut self, number: usize) -> bool {
         let link = &self.links[number];
-        link.is_up() && link.connection.takes_calls()
+        link.is_up()
+            && link.connection.takes_calls()
+            && self.allowance.as_mut().is_none_or(Allowance::permits)
     }
 
     /// Starts the next operation on a connection. Its planned start was `start_ns`.
@@ -625,6 +659,9 @@ impl Worker {
         let token = self
             .calls
             .open(asked, &self.request, number, start_ns, now_ns..expires_ns);
+        if let Some(allowance) = self.allowance.as_mut().filter(|_| asked.kind.writes()) {
+            allowance.add_started();
+        }
         let connection = &mut self.links[number].connection;
         if asked.kind == Kind::Renew {
             let renewals = &mut self.calls.renewals[number];

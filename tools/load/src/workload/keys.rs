@@ -17,8 +17,8 @@ pub struct KeySpec {
     /// Bytes of a key. A large number of keys may need more.
     #[arg(long = "key-size", value_name = "BYTES", default_value_t = KEY_BYTES)]
     pub size_bytes: usize,
-    /// Prefix of every key.
-    #[arg(long, default_value = PREFIX_DEFAULT)]
+    /// Prefix of every key. Unless it contains kontiki-load, kontiki-load/ is appended.
+    #[arg(long, default_value = PREFIX_DEFAULT, value_parser = own_prefix)]
     pub prefix: String,
     /// Order of keys: sequential, uniform, zipfian, or zipfian:EXPONENT.
     #[arg(long, value_parser = key_order, default_value = "uniform")]
@@ -34,6 +34,19 @@ impl KeySpec {
             prefix: prefix.to_owned(),
             order: KeyOrder::Uniform,
         }
+    }
+
+    pub(crate) fn key_bytes(&self) -> usize {
+        self.prefix.len() + key_digits(self)
+    }
+}
+
+/// Parses `--prefix`. The name of this program in every key keeps loads and `clean` away from the keys of applications.
+pub(crate) fn own_prefix(text: &str) -> Result<String, &'static str> {
+    match text {
+        "" => Err("it must not be empty"),
+        _ if text.contains("kontiki-load") => Ok(text.to_owned()),
+        _ => Ok(format!("{text}{PREFIX_DEFAULT}")),
     }
 }
 

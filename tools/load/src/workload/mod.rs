@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 pub use keys::{KeyOrder, KeySpec, ValueSpec};
 
-pub(crate) use keys::{KEY_BYTES, PREFIX_DEFAULT, STAMP_BYTES, stamped_start_ns};
+pub(crate) use keys::{KEY_BYTES, PREFIX_DEFAULT, STAMP_BYTES, own_prefix, stamped_start_ns};
 pub(crate) use requests::{Effect, RequestGenerator, RequestInfo};
 pub(crate) use revisions::Revisions;
 
@@ -59,6 +59,11 @@ impl Kind {
         Kind::Event,
         Kind::Expiry,
     ];
+
+    /// Returns whether such a request takes space.
+    pub(crate) fn writes(self) -> bool {
+        !matches!(self, Kind::Get | Kind::Range | Kind::Renew)
+    }
 
     pub fn name(self) -> &'static str {
         match self {
@@ -147,6 +152,11 @@ impl WorkloadSpec {
         self.mix
             .iter()
             .any(|(other, weight)| *other == kind && *weight > 0)
+    }
+
+    /// Returns whether the operations take space, beside the fill.
+    pub(crate) fn writes(&self) -> bool {
+        self.mix.iter().any(|(kind, _)| kind.writes())
     }
 
     /// Returns whether all operations are deletions. Each key is then chosen once.

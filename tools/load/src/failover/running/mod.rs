@@ -25,9 +25,9 @@ use crate::experiment::{Found as _, Outcome};
 use crate::flags::{Failure, confirm};
 use crate::output::note;
 use crate::report::number::counted;
-use crate::run::{Reached, Survey};
+use crate::run::{Gauge, Reached, Survey};
 use crate::wire::{Access, Method};
-use crate::workload::messages;
+use crate::workload::{WorkloadSpec, messages};
 
 pub(crate) use guard::Guard;
 pub use restore::Restore;
@@ -36,6 +36,8 @@ const CALL_TIME_MAX: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time by which a fault may outlast its trial before it heals by itself.
 const FAULT_MARGIN: Duration = Duration::from_secs(20);
+/// Upper bound for the key of a probe.
+const PROBE_KEY_BYTES: usize = 64;
 /// Fewest voters that keep a majority without one of them.
 const VOTERS_MIN: usize = 3;
 /// Flags that describe a cluster of this program.
@@ -105,6 +107,7 @@ impl<'a> Running<'a> {
             run_id: fastrand::u32(..),
         };
         running.check_access()?;
+        running.check_quota()?;
         if spec.sweep || spec.timing.settings().is_some() {
             let remedy = "upgrade the cluster, or omit --sweep and --election";
             let old = running
@@ -182,6 +185,16 @@ impl<'a> Running<'a> {
         Ok(self
             .access
             .log_in(&self.survey.up[self.leader()?].endpoint, CALL_TIME_MAX)?)
+    }
+
+    /// Fails unless the probes of the longest possible trial fit below the quota.
+    pub(super) fn check_quota(&self) -> Result<(), Failure> {
+        let puts = self.spec.puts_max() * self.survey.up.len() as u64;
+        let mut probes = WorkloadSpec::puts(&self.prefix(), puts, self.spec.setup.value_size, 0);
+        probes.keys.size_bytes = PROBE_KEY_BYTES;
+        let gauge = Gauge::new(&self.survey, &self.access, probes);
+        gauge.writes_left(puts / u64::from(self.spec.trials()))?;
+        Ok(())
     }
 
     fn leader(&self) -> Result<usize, ClusterError> {

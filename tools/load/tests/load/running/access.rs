@@ -1,7 +1,10 @@
-//! Variables of etcdctl, passwords, and the removal of keys.
+//! Variables of etcdctl, passwords, and the keys and the quota of other clients.
 
 use std::io::{BufRead as _, BufReader};
-use std::process::Stdio;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use kontiki_harness::server::{etcd_program, kontiki_program};
 
 use super::{Cluster, PASSWORD, contains, exits};
 
@@ -92,38 +95,105 @@ fn token_ends_during_a_load() {
     assert!(has_recovered);
 }
 
-/// Goal: only the numbered keys of a load are deleted, over several pages.
+/// Goal: no load and no `clean` touches the keys of an application, even if they look like those of a load. Later
+/// commands find the keys of a load, over several pages.
 #[test]
-fn clean_keeps_other_keys() {
+fn loads_keep_other_keys() {
     let cluster = Cluster::start(1);
-    let others = ["app/", "app/0100/config", "app/name", "apq/1"];
-    for key in others {
+    for key in ["app/", "app/0007", "app/7", "app/kontiki-load/0100/config"] {
         exits(0, &mut cluster.kontiki(&format!("ctl put {key} v")));
     }
-    cluster.measure("get --prefix app/ --keys 5100 --key-size 1 --value-size 1 --total 1");
+    let stored = || exits(0, &mut cluster.kontiki("ctl get --prefix a"));
+    let before = stored();
+    let keys = "--prefix app/ --keys 5100 --key-size 1 --value-size 1";
+    cluster.measure(&format!("get {keys} --total 1"));
+    let (run, _) = cluster.measure(&format!("get {keys} --no-fill --total 100"));
+    assert_eq!(run.operations[0].misses, 0);
     contains(
         &exits(0, &mut cluster.load("clean --prefix app/")),
         "Deleted 5,100 keys",
     );
-    let left = exits(0, &mut cluster.kontiki("ctl get --prefix a --keys-only"));
-    assert!(left.split_whitespace().eq(others), "{left}");
+    cluster.measure("delete --prefix app/ --keys 10 --key-size 1 --clean");
+    assert_eq!(stored(), before);
+
+    exits(0, &mut cluster.kontiki("ctl put a/kontiki-load-7 v"));
+    exits(0, &mut cluster.load("clean --prefix a/kontiki-load-"));
+    assert_eq!(stored(), before);
     exits(2, &mut cluster.load("clean --prefix="));
 }
 
-/// Goal: after a load has filled the quota of any shard, the printed commands make the cluster writable.
+const QUOTA_BYTES: u64 = 4_000_000;
+
+/// Runs a load that would exceed the quota, and checks that the cluster still takes writes.
+#[track_caller]
+pub(super) fn check_stops(cluster: &Cluster, load: &mut Command, key: &str) {
+    let text = exits(1, load.args(["--clean", "--timeout=60s"]));
+    contains(&text, "stopped before the quota");
+    assert!(!text.contains("space exceeded"), "{text}");
+    exits(0, &mut cluster.kontiki(&format!("ctl put {key} v")));
+}
+
+pub(super) fn with_small_quota(program: &Path, flags: &[&str]) -> Cluster {
+    let quota = format!("--quota-backend-bytes={QUOTA_BYTES}");
+    Cluster::start_program(program, 1, false, &[flags, &[&quota]].concat())
+}
+
+/// Goal: loads, fills and searches use nearly all of the quota of their shard, and never reach it, even with the deletion
+/// of their keys. Reads need no room.
+#[test]
+fn loads_stop_before_the_quota() {
+    let cluster = with_small_quota(&kontiki_program(), &["--shard-prefixes=/a/,/b/,/c/"]);
+    for (line, prefix) in [
+        (
+            "put --total 1000 --value-size 20000 --threads 2 --no-metrics",
+            "/",
+        ),
+        ("put --total 1000", "/"),
+        ("get --total 1 --value-size 500", "/a/"),
+        (
+            "put --rate 100 --ramp --p99-max 1m --warm-up 0s --duration 1m --value-size 100000",
+            "/b/",
+        ),
+        (
+            "txn --no-fill --keys 1000000 --total 100000 --value-size 1",
+            "/c/",
+        ),
+    ] {
+        let mut load = cluster.load(&format!("{line} --prefix {prefix}"));
+        check_stops(&cluster, &mut load, prefix);
+    }
+    assert!(cluster.metric("etcd_mvcc_db_total_size_in_bytes") > QUOTA_BYTES / 10 * 9);
+    cluster.measure("get --no-fill --total 10");
+}
+
+/// Goal: the same at an etcd, whose size lags behind its writes.
+#[test]
+fn loads_stop_before_the_quota_of_etcd() {
+    let cluster = with_small_quota(&etcd_program(), &[]);
+    let mut load = cluster.load("put --total 10000 --value-size 3000");
+    check_stops(&cluster, &mut load, "k");
+}
+
+/// Goal: if other clients have filled the quota of any shard, the commands that `clean` prints make it writable.
 #[test]
 fn clean_names_the_remedy_for_a_full_quota() {
     let cluster = Cluster::start_with(
         1,
         false,
-        &["--quota-backend-bytes=1000000", "--shard-prefixes=/a/"],
+        &["--quota-backend-bytes=500000", "--shard-prefixes=/a/"],
     );
     for prefix in ["kontiki-load/", "/a/kontiki-load/"] {
-        let put = format!("put --clients 1 --keys 2 --value-size 100000 --prefix {prefix} --clean");
-        let text = exits(
-            1,
-            &mut cluster.load(&format!("{put} --total 20 --timeout 60s")),
-        );
+        let put = format!("ctl put {prefix}1 {}", "v".repeat(100_000));
+        let is_rejected = |_| {
+            !cluster
+                .kontiki(&put)
+                .output()
+                .expect("it runs")
+                .status
+                .success()
+        };
+        assert!((0..10).any(is_rejected));
+        let text = exits(0, &mut cluster.load(&format!("clean --prefix {prefix}")));
         contains(&text, "NOSPACE");
         for line in text
             .lines()
@@ -131,7 +201,7 @@ fn clean_names_the_remedy_for_a_full_quota() {
         {
             exits(0, cluster.kontiki(line).arg("--command-timeout=60s"));
         }
-        let (_, text) = cluster.measure(&format!("{put} --total 2"));
+        let (_, text) = cluster.measure(&format!("put --total 2 --prefix {prefix} --clean"));
         assert!(!text.contains("NOSPACE"), "{text}");
     }
 }

@@ -67,6 +67,15 @@ fn state(cluster: &Cluster) -> (String, String) {
     )
 }
 
+/// Goal: no trial begins whose probes could exhaust the quota.
+#[test]
+fn trials_stop_before_the_quota() {
+    let cluster = Cluster::start_with(3, false, &["--quota-backend-bytes=1000000"]);
+    let mut load = with_fault(&cluster, cluster.load(&format!("{TRIAL} --yes")), STOP);
+    contains(&exits(1, &mut load), "stopped before the quota");
+    assert_eq!(cluster.metric("etcd_mvcc_put_total"), 0);
+}
+
 /// Goal: a sweep measures each timeout over TLS with passwords, and leaves neither keys nor its timeouts behind.
 #[test]
 fn sweep_restores_the_cluster() {

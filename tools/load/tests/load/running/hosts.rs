@@ -10,6 +10,7 @@ use kontiki_load::result::ResultFile;
 use kontiki_stalls::Class;
 use rustix::process::{Pid, Signal, kill_process};
 
+use super::access::{check_stops, with_small_quota};
 use super::{Cluster, PASSWORD, contains, exits};
 
 /// Stand-in for ssh. Each host is a directory. Its generator has no variable of the cluster, and holds the file `lock`.
@@ -95,6 +96,14 @@ fn shares_and_merges() {
     for host in ["a", "b"] {
         assert_eq!(exits(0, &mut cluster.command("ls", host)), "lock\npid\n");
     }
+}
+
+/// Goal: generators that know nothing of each other stay below the quota together.
+#[test]
+fn generators_stop_before_the_quota() {
+    let cluster = with_small_quota(&kontiki_program(), &[]);
+    let mut load = from_hosts(&cluster, "put --total 1000 --value-size 20000");
+    check_stops(&cluster, &mut load, "k");
 }
 
 /// Goal: a refused login, a missing program and a wrong one are named before any load.

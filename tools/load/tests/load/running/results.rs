@@ -112,7 +112,7 @@ fn saved_results_are_not_overwritten() {
 /// Goal: a load within any one shard gives a record that passes the check, also on existing keys.
 #[test]
 fn records_with_shards() {
-    let cluster = Cluster::start_with(1, false, &["--shard-prefixes=/a/"]);
+    let cluster = Cluster::start_with(1, false, &["--shard-prefixes=/a/,/kontiki-load/1"]);
     let mixed = "mixed --put 1 --get 1 --range 1 --txn 1 --delete 1";
     for (load, prefix) in [
         (mixed, "k/"),
