@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use crate::flags::Failure;
 use crate::history::{Checker, Close, RecordReader, Report};
-use crate::output::{note, print};
+use crate::output::print;
 
 /// Command line of `kontiki-load check`.
 #[derive(Clone, Debug, clap::Args)]
@@ -20,28 +20,34 @@ pub(super) struct Arguments {
     print: bool,
 }
 
-/// Judges the records. A violation means exit code 1.
+/// Judges the records. A violation means exit code 1, and so does a history that is incomplete or empty.
 pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
-    let mut checker = Checker::new();
+    let (mut checker, mut incomplete) = (Checker::new(), None);
     for path in &arguments.files {
         let close = read(path, &mut checker, arguments.print)
             .map_err(|failure| format!("{}: {failure}", path.display()))?;
         if close == Close::Open {
-            note(format_args!(
-                "kontiki-load: {} is incomplete because its writer was killed; missing writes are not reported",
-                path.display()
-            ));
+            incomplete = Some(path);
         }
     }
-    if arguments.print {
-        return Ok(ExitCode::SUCCESS);
+    let mut code = ExitCode::SUCCESS;
+    if !arguments.print {
+        let report = checker.check()?;
+        print(&summary(&report))?;
+        if !report.is_clean() {
+            code = ExitCode::FAILURE;
+        } else if report.operations == 0 && incomplete.is_none() {
+            return Err(
+                "the records have no operation to check; record a load with --record".into(),
+            );
+        }
     }
-    let report = checker.check()?;
-    print(&summary(&report))?;
-    Ok(if report.is_clean() {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
+    incomplete.map_or(Ok(code), |path| {
+        Err(format!(
+            "{} is truncated, or its writer was killed, so lost writes cannot be found; copy or record it again",
+            path.display()
+        )
+        .into())
     })
 }
 

@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use super::load::stop_at_signals;
 use super::outputs::{Outputs, RunOutputs};
+use crate::cluster::Cluster;
 use crate::experiment::{Experiment, Found, Outcome};
 use crate::flags::{Failure, confirm};
 use crate::{benchmark, compare, failover};
@@ -36,6 +37,8 @@ pub(super) fn compare(spec: &compare::Spec, outputs: &RunOutputs) -> Result<Exit
 pub(super) fn experiment<E: Experiment>(spec: &E, outputs: &Outputs) -> Result<ExitCode, Failure> {
     let cluster = spec.cluster()?;
     outputs.prepare()?;
+    // An experiment may copy the members' logs there before it has a result.
+    outputs.set_aside(&Cluster::log_names())?;
     if E::BINDS_GENERATOR {
         spec.setup().servers.bind_generator()?;
     }

@@ -329,6 +329,17 @@ impl LoadArguments {
             runs[index].notes.push(violation.clone());
             unmet.push(violation);
         }
+        let is_compared = |run: &RunResult| {
+            let old = run.counterpart(saved, runs.len() == 1);
+            old.is_some_and(|old| {
+                run.operations
+                    .iter()
+                    .any(|done| old.count_of(&done.name) > 0)
+            })
+        };
+        if !saved.is_empty() && !runs.iter().any(is_compared) {
+            unmet.push("nothing was compared, because --baseline has no run of this load; repeat its operations and rates".into());
+        }
         let partial = runs.iter().find_map(|run| run.partial.clone());
         let failed = failures(&runs);
         self.outputs.deliver_beside(runs, saved)?;
@@ -347,6 +358,8 @@ impl LoadArguments {
     fn spec(&self, workload: WorkloadSpec) -> Result<RunSpec, Failure> {
         let shape = &self.shape;
         at_least("--keys", workload.keys.count, 1)?;
+        at_least("--total", self.time.total.unwrap_or(1), 1)?;
+        at_least("--duration", self.duration(), Duration::from_micros(1))?;
         let in_flight =
             shape
                 .clients

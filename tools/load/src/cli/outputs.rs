@@ -9,6 +9,15 @@ use crate::output::{note, write_to};
 use crate::report::{Report, csv, hlog, pairs, runs};
 use crate::result::{ResultFile, RunResult, write_whole};
 
+/// Files of any result in the directory of `--out`.
+const OUT_FILES: [&str; 5] = [
+    "summary.txt",
+    "report.html",
+    "raw.csv",
+    "result.json",
+    "raw.json",
+];
+
 /// Flags for the files of every result.
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Results")]
@@ -17,7 +26,7 @@ pub(super) struct Outputs {
     #[arg(long)]
     verbose: bool,
     /// Writes summary.txt, report.html, raw.csv and result.json into this directory. The JSON of failover and
-    /// slow-follower is raw.json.
+    /// slow-follower is raw.json. Earlier results move into its subdirectory earlier-1, earlier-2, ...
     #[arg(long, value_name = "DIRECTORY")]
     pub(super) out: Option<PathBuf>,
     /// Writes the result as JSON, for `kontiki-load report`.
@@ -71,6 +80,33 @@ impl Outputs {
         made.map_err(|error| format!("{}: {error}", directory.display()).into())
     }
 
+    /// Moves the earlier results of `--out`, and the `further` files, into a new subdirectory.
+    pub(super) fn set_aside(&self, further: &[String]) -> Result<(), Failure> {
+        let Some(out) = &self.out else {
+            return Ok(());
+        };
+        let names = OUT_FILES
+            .into_iter()
+            .chain(further.iter().map(String::as_str));
+        let earlier = Vec::from_iter(names.filter(|name| out.join(name).is_file()));
+        if earlier.is_empty() {
+            return Ok(());
+        }
+        let mut places = (1_u64..).map(|number| out.join(format!("earlier-{number}")));
+        let aside = places
+            .find(|place| !place.exists())
+            .expect("the numbers do not end");
+        let rename = |name| std::fs::rename(out.join(name), aside.join(name));
+        let moved =
+            std::fs::create_dir(&aside).and_then(|()| earlier.into_iter().try_for_each(rename));
+        let aside = aside.display();
+        moved.map_err(|error| {
+            format!("cannot move the earlier results to {aside}: {error}; use another --out")
+        })?;
+        note(format_args!("Moved the earlier results to {aside}"));
+        Ok(())
+    }
+
     /// Returns the outputs for a failed experiment. If no file keeps its violations, all of them are printed.
     pub(super) fn after_failure(&self) -> Outputs {
         let is_kept = self.out.is_some() || self.json.is_some() || self.html.is_some();
@@ -106,13 +142,7 @@ impl Outputs {
             false => write_to(&mut to, &report.to_summary()),
         };
         self.make_directory()?;
-        let is_used = |out: &&PathBuf| out.join("summary.txt").exists();
-        if let Some(out) = self.out.as_ref().filter(is_used) {
-            note(format_args!(
-                "note: replacing the earlier results in {}",
-                out.display()
-            ));
-        }
+        self.set_aside(&[])?;
         let files: [(&Option<PathBuf>, &str, Content<'_>); 4] = [
             (&None, "summary.txt", &|| text.clone()),
             (&self.json, json_file, json),

@@ -61,13 +61,19 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
             Marks { links: Some(_), .. } if arguments.files.len() == 1 && !arguments.merge => {
                 return experiment::<Benchmark>(arguments, &name, &text);
             }
-            Marks { .. } => runs.extend(ResultFile::from_json(&name, &text)?.runs),
+            Marks { .. } => match ResultFile::from_json(&name, &text)?.runs {
+                read if read.is_empty() => return Err(empty(&name)),
+                read => runs.extend(read),
+            },
         }
     }
-    if runs.is_empty() {
-        return Err("the files contain no runs".into());
-    }
     if arguments.merge {
+        if distinct(runs.iter().map(|run| (run.started, &run.command))).len() < runs.len() {
+            return Err(
+                "the files have a run twice, which would double its rate; name each result once"
+                    .into(),
+            );
+        }
         let warning = check_same_target(&runs)?;
         runs[0].notes.extend(warning);
         runs = Vec::from_iter(RunResult::merge(runs));
@@ -120,6 +126,13 @@ fn experiment<F: Found>(
         return Err(format!("{name} is a result of {}: {remedy}", F::NAME).into());
     }
     let outcome: Outcome<F> = parse(name, text, F::FORMAT)?;
+    if outcome.found.is_empty() {
+        return Err(empty(name));
+    }
     outputs.files.deliver(&outcome)?;
     Ok(ExitCode::SUCCESS)
+}
+
+fn empty(name: &str) -> Failure {
+    format!("{name} contains no runs; name a file of --json, or a directory of --out").into()
 }

@@ -164,10 +164,15 @@ impl Cluster {
         self.members.options.iter().map(count).collect()
     }
 
+    /// Returns the names that the copied logs of any number of members may have.
+    pub(crate) fn log_names() -> Vec<String> {
+        Vec::from_iter((0..MEMBERS_MAX).map(|member| format!("{}.log", member_name(member))))
+    }
+
     /// Removes the copied logs of an earlier run, of any number of members.
     pub fn remove_logs(directory: &Path) -> Result<(), ClusterError> {
-        for member in 0..MEMBERS_MAX {
-            let log = directory.join(format!("{}.log", member_name(member)));
+        for name in Cluster::log_names() {
+            let log = directory.join(name);
             match std::fs::remove_file(&log) {
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 removed => removed.map_err(system(log.display()))?,

@@ -124,6 +124,11 @@ impl Spec {
         within("--idle-clients", self.idle_clients, 1..=IDLE_CLIENTS_MAX)?;
         at_least("--keys", self.data.keys, 1)?;
         at_least("--threads", self.threads, 1)?;
+        at_least(
+            "--idle-duration",
+            self.idle_duration,
+            Duration::from_micros(1),
+        )?;
         if self.steady.is_on() {
             self.steady.check()?;
             at_least("--duration", self.duration(), Duration::from_secs(1))?;

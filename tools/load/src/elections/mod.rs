@@ -210,7 +210,6 @@ impl Experiment for Spec {
         stop: &Arc<AtomicBool>,
     ) -> Result<(), Failure> {
         found.elections_max = self.elections_max;
-        out.map(Cluster::remove_logs).transpose()?;
         let cluster = Cluster::start(options)?;
         let seen = &mut found.seen;
         seen.count = Count::new(&cluster.wait_agreed()?);

@@ -133,11 +133,15 @@ fn optional(value: Option<f64>) -> String {
     value.map_or_else(String::new, |value| format!("{value:.3}"))
 }
 
-/// Quotes a field if it needs quotes.
+/// Quotes a field if it needs quotes. An apostrophe keeps a spreadsheet from evaluating the field as a formula.
 fn quoted(text: &str) -> String {
+    let text = match text.trim_start().starts_with(['=', '+', '-', '@']) {
+        true => format!("'{text}"),
+        false => text.to_owned(),
+    };
     if text.contains([',', '"', '\n', '\r']) {
         format!("\"{}\"", text.replace('"', "\"\""))
     } else {
-        text.to_owned()
+        text
     }
 }

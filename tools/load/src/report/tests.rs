@@ -592,6 +592,24 @@ fn csv_rows() {
     );
 }
 
+// Goal: no text of a user or a server becomes a formula in a spreadsheet. Negative numbers stay numbers.
+#[test]
+fn csv_without_formulas() {
+    for (label, field) in [
+        ("=1+1", "'=1+1"),
+        ("\t@a", "'\t@a"),
+        ("-a,b", "\"'-a,b\""),
+        ("a=b", "a=b"),
+    ] {
+        let runs = [sample(label, 10_000)];
+        for text in [csv::operations(&runs), csv::intervals(&runs)] {
+            assert!(text.contains(&format!("\n0,{field},")), "{text}");
+        }
+        let row = serde_json::json!({"a": label, "b": -1});
+        assert_eq!(csv::of_objects("a,b", [row]), format!("a,b\n{field},-1\n"));
+    }
+}
+
 // Goal: a percentile with too few samples is marked and explained, alone, beside a baseline and in a comparison.
 #[test]
 fn percentiles_of_few_samples_are_marked() {

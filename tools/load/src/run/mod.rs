@@ -585,6 +585,9 @@ impl Coordinator<'_> {
             let silent = end_ns.saturating_sub(last_ns.max(window.from_ns)) as f64 / 1e9;
             result.end_early(format!("no operation succeeded in the last {silent:.1} s"));
         }
+        if result.count() == 0 && result.errors() == 0 {
+            result.end_early("no operation was measured; raise --duration or --rate");
+        }
         for parts in endings.clone().filter_map(|ending| ending.parts.as_ref()) {
             result.parts.get_or_insert_default().add(parts);
         }

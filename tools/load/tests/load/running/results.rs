@@ -3,6 +3,9 @@
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 
+use kontiki_load::history::{Base, Entry};
+use kontiki_load::run::{RecordClock, RecordSpec};
+
 use super::{Cluster, contains, exits};
 use crate::output::has_line;
 
@@ -51,6 +54,7 @@ fn errors_come_before_the_load() {
         ("--rate 10,20 --ramp", "a single --rate"),
         ("--require p99<2x", "needs --baseline or --against"),
         ("--rate 10,0", "above zero"),
+        ("--duration 0s", "--duration must be at least"),
         (&both, "different clusters"),
     ] {
         contains(
@@ -58,7 +62,60 @@ fn errors_come_before_the_load() {
             error,
         );
     }
+    contains(
+        &exits(1, &mut cluster.load("get --total 0")),
+        "--total must be at least 1",
+    );
     assert_eq!(cluster.metric("etcd_mvcc_put_total"), 0);
+}
+
+/// Goal: a command fails if it has measured, compared or checked nothing, or only a part.
+#[test]
+fn no_success_without_a_check() {
+    let cluster = Cluster::start(1);
+    cluster.measure("put --total 10 --out saved --record whole");
+    let home = cluster.members.home();
+    let record = std::fs::read(home.join("whole")).expect("a record");
+    std::fs::write(home.join("cut"), &record[..record.len() - 1]).expect("written");
+    std::fs::write(
+        home.join("none"),
+        super::ResultFile::new(Vec::new()).to_json(),
+    )
+    .expect("written");
+    for (line, error) in [
+        (
+            "get --no-fill --rate 0.01 --warm-up 50ms --duration 1ms",
+            "no operation was measured",
+        ),
+        (
+            "get --no-fill --total 1 --baseline saved",
+            "nothing was compared",
+        ),
+        (
+            "put --rate 1,2 --total 1 --baseline saved",
+            "nothing was compared",
+        ),
+        ("check cut", "cut is truncated"),
+        ("report saved none", "none contains no runs"),
+        ("report --merge saved saved/result.json", "a run twice"),
+    ] {
+        contains(&exits(1, &mut cluster.load(line)), error);
+    }
+    let empty = RecordSpec {
+        path: home.join("empty"),
+        exclusive: false,
+        clock: RecordClock::start(),
+    };
+    let writer = empty.create().expect("a record");
+    writer.recorder().entry(&Entry::Base(Base {
+        revision: 1,
+        kvs: Vec::new(),
+    }));
+    writer.finish().expect("written");
+    contains(
+        &exits(1, &mut cluster.load("check empty")),
+        "no operation to check",
+    );
 }
 
 /// Goal: runs at different members of a cluster can be merged without metrics, with a warning. They never get the
@@ -78,7 +135,7 @@ fn merge_without_metrics() {
     contains(&text, "cannot merge");
 }
 
-/// Goal: no output replaces a result that the same command reads.
+/// Goal: no output replaces a result that the same command reads, and `--out` keeps all earlier results.
 #[test]
 fn saved_results_are_not_overwritten() {
     let cluster = Cluster::start(1);
@@ -96,17 +153,14 @@ fn saved_results_are_not_overwritten() {
         contains(&exits(1, &mut cluster.load(line)), "would overwrite");
     }
     assert_eq!(cluster.read("saved/result.json"), saved);
-    for (out, replaces) in [("saved", true), ("fresh", false)] {
-        let text = exits(
-            0,
-            &mut cluster.load(&format!("report saved/result.json --out {out}")),
-        );
-        assert_eq!(
-            text.contains("replacing the earlier results"),
-            replaces,
-            "{text}"
-        );
-    }
+    cluster.measure("put --total 2 --out saved");
+    let second = cluster.read("saved/result.json");
+    exits(0, &mut cluster.load("report saved --out saved"));
+    assert_ne!(second, saved);
+    assert_eq!(cluster.read("saved/earlier-1/result.json"), saved);
+    assert_eq!(cluster.read("saved/earlier-2/result.json"), second);
+    contains(&cluster.read("saved/earlier-1/summary.txt"), "--total 1");
+    contains(&cluster.read("saved/summary.txt"), "--total 2");
 }
 
 /// Goal: a load within any one shard gives a record that passes the check, also on existing keys.
