@@ -144,6 +144,12 @@ pub enum ConfigError {
     #[error("{given} does not work with {other}: remove one of them")]
     Conflict { given: Given, other: Box<Given> },
     #[error(
+        "{url} requires no client certificate, so {given} would open the source of the migration to any client: use \
+         https with --trusted-ca-file, and --listen-metrics-urls for probes. If the migration is finished, remove the \
+         --migrate- flags. If the source needs no certificate, remove --migrate-cert-file and --migrate-key-file"
+    )]
+    OpensSource { given: Given, url: String },
+    #[error(
         "multiple discovery or bootstrap flags are set: choose one of --initial-cluster, --discovery-srv and \
          --discovery-endpoints{sources}"
     )]

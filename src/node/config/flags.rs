@@ -399,7 +399,7 @@ pub const FLAGS: &[Flag] = &[
     works("initial-root-password-file", Text, "", Kontiki, "File with the first password of the user root, for --replicas-file. A pod that bootstraps an empty cluster enables authentication with it, except with --migrate-from. Existing data stays unchanged."),
     works("migrate-from", Text, "", Kontiki, "Client URLs of the source of `kontiki migrate`, comma-separated. The member passes its clients' calls through to them until the migration is finished."),
     works("migrate-trusted-ca-file", Text, "", Kontiki, "CA certificates of --migrate-from; the system's by default."),
-    works("migrate-cert-file", Text, "", Kontiki, "Client certificates for --migrate-from, comma-separated. A client uses the one with its own common name; other clients use the first one, without its user."),
+    works("migrate-cert-file", Text, "", Kontiki, "Client certificates for --migrate-from, comma-separated. A client uses the one with its own common name; other clients use the first one, without its user. All client ports must then require certificates."),
     works("migrate-key-file", Text, "", Kontiki, "Private keys for --migrate-cert-file, in the same order."),
     works("audit-log", Text, "", Kontiki, "File, stdout or stderr for one JSON line per write, denied request, login and administrative request at this member."),
     works("audit-log-reads", Bool, "false", Kontiki, "Add reads and new watches to --audit-log."),

@@ -85,7 +85,7 @@ impl Checker<'_> {
             client_tls: self.client_tls(&urls, data_dir.as_ref()),
             peer_tls: self.peer_tls(&urls, data_dir.as_ref()),
             has_default_data_dir: settings.text("data-dir").is_empty(),
-            migration: self.migration(),
+            migration: self.migration(&urls),
             cors: allow_list(list(settings, "cors")),
             host_whitelist: match list(settings, "host-whitelist") {
                 hosts if hosts.is_empty() => AllowList::Any,

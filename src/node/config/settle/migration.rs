@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::{Checker, list};
-use crate::config::{MigrationSettings, Url};
+use crate::config::{ConfigError, MigrationSettings, Url, Urls};
 use crate::tls::ClientFiles;
 
 const FROM: &str = "migrate-from";
@@ -12,7 +12,7 @@ const CERT: &str = "migrate-cert-file";
 const KEY: &str = "migrate-key-file";
 
 impl Checker<'_> {
-    pub(super) fn migration(&mut self) -> Option<MigrationSettings> {
+    pub(super) fn migration(&mut self, own: &Urls) -> Option<MigrationSettings> {
         let settings = self.settings;
         let is_set = |flag: &&'static str| !settings.text(flag).is_empty();
         let file_flag = [CA, CERT, KEY].into_iter().find(is_set);
@@ -32,6 +32,9 @@ impl Checker<'_> {
         if self.key_pair(CERT, KEY).is_some() && (certs.len() != keys.len() || certs.is_empty()) {
             self.out_of_range(KEY, &format!("one file for each file of --{CERT}"));
         }
+        if !certs.is_empty() {
+            self.require_certificates(own);
+        }
         let pairs = certs.into_iter().zip(keys);
         let mut pairs: Vec<_> = pairs
             .map(|(cert, key)| Some((PathBuf::from(cert), PathBuf::from(key))))
@@ -48,5 +51,20 @@ impl Checker<'_> {
             files: files.collect(),
             urls,
         })
+    }
+
+    /// Rejects each port at which a client without a certificate would reach the source, or the copy of its keys. The
+    /// permissions of its file restrict a Unix socket.
+    fn require_certificates(&mut self, own: &Urls) {
+        let verifies_clients = self.path("trusted-ca-file").is_some();
+        for url in own.listen_client.iter().chain(&own.listen_http) {
+            let is_restricted = url.socket_file().is_some() || url.is_secure() && verifies_clients;
+            if !is_restricted {
+                self.refuse(ConfigError::OpensSource {
+                    given: self.settings.given(CERT),
+                    url: url.as_str().to_owned(),
+                });
+            }
+        }
     }
 }

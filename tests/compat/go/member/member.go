@@ -37,6 +37,8 @@ const (
 	FixedClientURL = "http://127.0.0.1:2379"
 	// OwnURL stands in a flag for the URL of the member.
 	OwnURL = "{url}"
+	// OwnSecureURL stands in a flag for the URL of its listener with TLS.
+	OwnSecureURL = "{secure-url}"
 	// FixedPeerURL decides the member id and the cluster id, together with the cluster token.
 	FixedPeerURL = "http://localhost:2380"
 	// olderName is the name of the kind that Older returns.
@@ -486,7 +488,7 @@ func launch(t testing.TB, kind Kind, at place, options Options) *process {
 		"--bcrypt-cost", "4",
 	}, founding...)
 	for _, flag := range options.Flags {
-		arguments = append(arguments, strings.ReplaceAll(flag, OwnURL, member.URL()))
+		arguments = append(arguments, strings.NewReplacer(OwnURL, member.URL(), OwnSecureURL, "https://"+member.SecureAddress).Replace(flag))
 	}
 	p := &process{member: member, dir: dir, launcher: launcher, arguments: arguments, mayFail: options.MayFail}
 	member.process = p

@@ -56,6 +56,7 @@ func newMigration(t *testing.T, kind member.Kind, count int, secure bool, source
 		root, ann, nameless := m.ca.Issue("root", ""), m.ca.Issue("ann", ""), m.ca.Issue("", "127.0.0.1")
 		both = append(both, m.ca.Flags("", nameless)...)
 		own = []string{"--migrate-trusted-ca-file", m.ca.CertFile,
+			"--listen-client-urls", member.OwnSecureURL, "--advertise-client-urls", member.OwnSecureURL, "--listen-metrics-urls", member.OwnURL,
 			"--migrate-cert-file", root.CertFile + "," + ann.CertFile, "--migrate-key-file", root.KeyFile + "," + ann.KeyFile}
 		m.flags = append(m.flags, "--cacert", m.ca.CertFile, "--cert", nameless.CertFile, "--key", nameless.KeyFile, "--user=root:root")
 	}

@@ -160,36 +160,32 @@ func TestIdentity(t *testing.T) {
 			m.start()
 			const all, ann, bob = "put:ann put:bob get:ann get:bob watch:ann watch:bob users", "put:ann get:ann watch:ann", "put:bob get:bob watch:bob"
 			for _, c := range []struct {
-				secure                              bool
 				certificate, user, atSource, passed string
 			}{
-				{false, "", "", "", ""},
-				{false, "", "bob", bob, bob},
-				{true, "", "", "", ""},
-				{true, "", "bob", bob, bob},
-				{true, "unknown", "", "", ""},
-				{true, "bob", "", bob, ""},
-				{true, "ann", "", ann, ann},
-				{true, "root", "", all, all},
-				{true, "root", "bob", bob, bob},
+				{"", "", "", ""},
+				{"", "bob", bob, bob},
+				{"unknown", "", "", ""},
+				{"bob", "", bob, ""},
+				{"ann", "", ann, ann},
+				{"root", "", all, all},
+				{"root", "bob", bob, bob},
 			} {
 				for side, want := range map[*member.Member]string{m.source[0]: c.atSource, m.target[0]: c.passed} {
-					config := clientv3.Config{Endpoints: []string{side.URL()}, Username: c.user, Password: c.user}
-					if c.secure {
-						config.Endpoints, config.TLS = []string{"https://" + side.SecureAddress}, m.certified(c.certificate)
-					}
+					config := clientv3.Config{Endpoints: []string{"https://" + side.SecureAddress}, TLS: m.certified(c.certificate), Username: c.user, Password: c.user}
 					if got := m.rights(m.dial(config)); got != want {
 						t.Errorf("%+v at %s: the rights are %q, want %q", c, side.Address, got, want)
 					}
 				}
 			}
 
+			gateway := &http.Client{Transport: &http.Transport{TLSClientConfig: m.certified("")}}
+			defer gateway.CloseIdleConnections()
 			post := func(path, token, body string) (int, string) {
-				request := member.Must(http.NewRequestWithContext(m.ctx, http.MethodPost, m.target[0].URL()+"/v3/"+path, strings.NewReader(body)))
+				request := member.Must(http.NewRequestWithContext(m.ctx, http.MethodPost, list(m.target)+"/v3/"+path, strings.NewReader(body)))
 				if token != "" {
 					request.Header.Set("Authorization", token)
 				}
-				response := member.Must(http.DefaultClient.Do(request))
+				response := member.Must(gateway.Do(request))
 				defer response.Body.Close()
 				var login struct{ Token string }
 				_ = json.NewDecoder(response.Body).Decode(&login)

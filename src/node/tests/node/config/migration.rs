@@ -2,6 +2,40 @@
 
 use super::{errors, run};
 
+const SECURE: &str = "--listen-client-urls=https://0.0.0.0:1 --advertise-client-urls=https://b:1 --cert-file=crt \
+                      --key-file=key --trusted-ca-file=ca";
+
+/// Goal: a member lends its certificate for the source to no client without one. Probes and Unix sockets need none.
+#[test]
+fn rejects_ports_that_open_the_source() {
+    let lending =
+        format!("{SECURE} --migrate-from=https://a:1 --migrate-cert-file=a --migrate-key-file=a");
+    for (flag, url) in [
+        (
+            "--listen-client-urls=https://0.0.0.0:1,http://127.0.0.1:2",
+            "http://127.0.0.1:2",
+        ),
+        (
+            "--listen-client-urls=https://0.0.0.0:1,http://0.0.0.0:1",
+            "http://0.0.0.0:1",
+        ),
+        (
+            "--listen-client-http-urls=http://0.0.0.0:2",
+            "http://0.0.0.0:2",
+        ),
+        ("--trusted-ca-file=", "https://0.0.0.0:1"),
+    ] {
+        let text = errors(&format!("{lending} {flag}"), &[], None).to_string();
+        assert!(
+            text.starts_with(&format!("{url} requires no client certificate")),
+            "{flag}: {text}"
+        );
+    }
+    run(&format!(
+        "{lending} --listen-metrics-urls=http://0.0.0.0:2 --listen-client-http-urls=unix:///socket"
+    ));
+}
+
 /// Goal: each certificate gets its own key, and a source without TLS needs no files.
 #[test]
 fn pairs_certificates_with_keys() {
@@ -11,7 +45,7 @@ fn pairs_certificates_with_keys() {
         .expect("a source");
     assert_eq!((plain.urls.len(), plain.files.len()), (2, 0));
     let check = |flags: &str, expected: &[Option<(&str, &str)>]| {
-        let source = run(&format!("--migrate-from=https://a:2379 {flags}"))
+        let source = run(&format!("{SECURE} --migrate-from=https://a:2379 {flags}"))
             .migration
             .expect("a source");
         let pairs: Vec<_> = source.files.into_iter().map(|files| files.own).collect();
