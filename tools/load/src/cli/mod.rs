@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use rustix::process::{Resource, getrlimit, setrlimit};
 
 use crate::output::note;
 use crate::workload::Kind;
@@ -83,6 +84,7 @@ struct WithOutputs<S: clap::Args, O: clap::Args> {
 
 /// Runs the subcommand. A failure is one line on stderr and exit code 1; a wrong command line is exit code 2.
 pub fn main() -> ExitCode {
+    raise_descriptor_limit();
     let done = match CommandLine::parse().command {
         Command::Put(arguments) => operations::write(Kind::Put, &arguments),
         Command::Get(arguments) => operations::get(&arguments),
@@ -111,6 +113,13 @@ pub fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+/// Each connection needs a file descriptor, and the usual soft limit is 1,024.
+fn raise_descriptor_limit() {
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    let _a_failed_connection_shows_a_refusal = setrlimit(Resource::Nofile, limit);
 }
 
 #[cfg(test)]

@@ -12,8 +12,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use kontiki_client::in_parallel;
-
 pub(crate) use agent::serve;
 pub(crate) use session::{Place, Session};
 
@@ -25,6 +23,7 @@ use crate::report::Unit;
 use crate::report::number::{listed, time};
 use crate::result::{Generator, RunResult};
 use crate::run::{RunError, RunSpec, whole_ns};
+use crate::ssh;
 
 /// Limit of generators. Each one's keys have two digits of their own.
 pub(crate) const GENERATORS_MAX: usize = 100;
@@ -52,8 +51,7 @@ struct Progress {
 impl Generators {
     /// Starts a generator at each named place. Fails unless all greet.
     pub(crate) fn start(places: &[(&str, Place<'_>)]) -> Result<Generators, String> {
-        let started = in_parallel(places, |(name, place)| Session::start(name, *place));
-        let sessions = started.into_iter().collect::<Result<_, _>>()?;
+        let sessions = ssh::at_all(places, |(name, place)| Session::start(name, *place))?;
         Ok(Generators(Mutex::new(sessions)))
     }
 

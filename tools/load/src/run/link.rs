@@ -67,6 +67,11 @@ impl Link {
         self.state == State::Open && self.connection.is_ready()
     }
 
+    /// Returns whether an attempt to connect is in progress.
+    pub(super) fn is_connecting(&self) -> bool {
+        self.socket.is_some() && self.down.is_some()
+    }
+
     /// Returns the events that the socket waits for; `None` without a socket.
     pub(super) fn interest(&self) -> Option<PollFd<'_>> {
         let mut flags = PollFlags::IN;

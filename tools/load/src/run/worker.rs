@@ -37,6 +37,8 @@ const TICK_NS: u64 = 10_000_000;
 /// Limit of operations that an open loop starts or gives up in one turn, so that sockets and the stop flag have their
 /// turn.
 const STARTS_MAX: usize = 4096;
+/// Attempts to connect to one member at a time, over all threads. Members reject a crowd of handshakes from one host.
+const CONNECTING_MAX: usize = 64;
 /// Puts in flight on one connection during the fill.
 const FILL_IN_FLIGHT: usize = 32;
 
@@ -241,9 +243,15 @@ impl Worker {
     /// Connects, fills the keys, grants the leases, and creates the watchers.
     pub(super) fn prepare(&mut self, stop: &AtomicBool) -> Result<(), String> {
         let time_max = self.plan.spec.connect_timeout;
-        self.drive_until(Phase::Connect, time_max, stop, |worker| {
-            worker.links.iter().all(Link::is_up)
-        })?;
+        // Connections come up in turn, so the time limit applies to each next one.
+        let up_count = |worker: &Worker| worker.links.iter().filter(|link| link.is_up()).count();
+        let mut reached = 0;
+        while reached < self.links.len() {
+            self.drive_until(Phase::Connect, time_max, stop, |worker| {
+                up_count(worker) > reached
+            })?;
+            reached = up_count(self);
+        }
         if self.plan.spec.workload.fill || self.plan.spec.workload.does(Kind::Renew) {
             self.calls.filling = true;
             let filled = |worker: &Worker| worker.filled && worker.calls.open_count == 0;
@@ -529,12 +537,21 @@ impl Worker {
     fn tick(&mut self, now_ns: u64) {
         self.next_tick_ns = now_ns + TICK_NS;
         let token = self.plan.spec.access.token();
+        let connecting_max = CONNECTING_MAX.div_ceil(self.plan.worker_count);
+        let mut connecting = vec![0; self.plan.spec.endpoints.len()];
+        for link in self.links.iter().filter(|link| link.is_connecting()) {
+            connecting[link.place.member] += 1;
+        }
         for link in &mut self.links {
             if link.place.options.auth_token != token {
                 link.place.options.auth_token.clone_from(&token);
                 link.connection.set_auth_token(token.clone());
             }
-            link.revive(&self.poller, now_ns);
+            let connecting = &mut connecting[link.place.member];
+            if *connecting < connecting_max && !link.is_connecting() {
+                link.revive(&self.poller, now_ns);
+                *connecting += usize::from(link.is_connecting());
+            }
         }
         let links = &mut self.links;
         let mut cancel = |link: usize, stream| links[link].connection.cancel(stream);

@@ -106,6 +106,40 @@ fn generators_stop_before_the_quota() {
     check_stops(&cluster, &mut load, "k");
 }
 
+/// Goal: 16 generators start behind a jump host that drops logins beyond ten, as sshd does by default.
+#[test]
+fn behind_a_jump_host() {
+    // A login takes a place for a second.
+    const JUMP: &str = r#"for place in 0 1 2 3 4 5 6 7 8 9; do
+        if flock --nonblock place$place sleep 1; then shift $(($# - 1)); exec sh -c "exec $1"; fi
+    done; echo "Connection closed" >&2; exit 255"#;
+    let cluster = Cluster::start(1);
+    std::fs::write(cluster.members.home().join("jump"), JUMP).expect("written");
+    let mut load = cluster.load("put --total 16 --connections 16 --no-metrics --timeout 60s");
+    load.args((0..16).map(|host| format!("--generators={host}")));
+    load.args([
+        "--ssh=sh jump",
+        "--remote-program",
+        env!("CARGO_BIN_EXE_kontiki-load"),
+    ]);
+    // On a busy machine, a generator may be late.
+    let output = load.output().expect("it runs");
+    assert_eq!(cluster.metric("etcd_mvcc_put_total"), 16, "{output:?}");
+}
+
+/// Goal: a generator has more connections than the soft limit of file descriptors, and than the handshakes that a member
+/// with one core takes from one host.
+#[test]
+fn many_connections() {
+    let cluster = Cluster::start_with(1, true, &["--cores=1"]);
+    let mut load = cluster.command("prlimit", "--nofile=1024:");
+    load.arg(env!("CARGO_BIN_EXE_kontiki-load"));
+    load.args("put --total 1100 --clients 1100 --timeout 60s --connect-timeout 60s".split(' '));
+    exits(0, &mut load);
+    let log = std::fs::read_to_string(&cluster.members.options[0].log).expect("a log");
+    assert!(!log.contains("handshake"), "{log}");
+}
+
 /// Goal: a refused login, a missing program and a wrong one are named before any load.
 #[test]
 fn unusable_hosts() {
