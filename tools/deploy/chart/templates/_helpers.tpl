@@ -28,8 +28,9 @@
 {{- end }}
 
 {{/*
-Name of the Secret with the generated root password, or nothing. An upgrade never adds it: the clients of that release
-have no password. `helm upgrade --reuse-values` from an older chart has no value `generate`.
+Name of the Secret with the generated root password, or nothing. A release that has its ConfigMap never gets a new one,
+because its clients have no password. Unlike .Release.IsInstall, that rule covers an upgrade after a failed installation.
+`helm upgrade --reuse-values` from an older chart has no value `generate`.
 */}}
 {{- define "kontiki.generatedRootSecret" -}}
 {{- if and .Values.rootPassword.generate (not .Values.rootPassword.secretName) -}}
@@ -39,7 +40,7 @@ have no password. `helm upgrade --reuse-values` from an older chart has no value
 {{- else if not (lookup "v1" "Secret" .Release.Namespace "") -}}
 {{- /* With access to the cluster, even a list without items is not empty. */ -}}
 {{- fail "the chart cannot look up its root password, as with `helm template`, Argo CD or --dry-run=client, and would generate another one each time: set rootPassword.secretName to your own Secret, or rootPassword.generate=false to run without a password" -}}
-{{- else if .Release.IsInstall -}}
+{{- else if not (lookup "v1" "ConfigMap" .Release.Namespace (include "kontiki.name" .)) -}}
 {{- $name -}}
 {{- end -}}
 {{- end -}}
