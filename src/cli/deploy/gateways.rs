@@ -4,11 +4,11 @@
 //! except after a restore or recovery, which changes that id. Only [`confirm_loss`] lets them prevent a repair.
 
 use clap::Parser as _;
-use kontiki_client::in_parallel;
 
 use super::certificates::LOOPBACK_HOSTS;
 use super::error::Error;
 use super::inventory::{Fault, Host, Inventory, check_line, check_name};
+use super::logins::at_all;
 use super::report::{Report, unit_settings};
 use super::steps::Deployment;
 use super::survey::State;
@@ -35,8 +35,6 @@ const RESERVED: [&str; 6] = [
     "key",
     "trusted-ca-file",
 ];
-/// Hosts that are surveyed at a time.
-const SURVEYS_MAX: usize = 16;
 
 /// Checks the settings of a client host. Returns the host and port that its applications dial.
 pub(super) fn listen_address(inventory: &Inventory, host: &Host) -> Result<String, Fault> {
@@ -75,14 +73,9 @@ pub(super) fn confirm_loss(deployment: &Deployment) -> Result<(), Error> {
             Err(error) => Err(Error::LossUnconfirmed(host.name.clone(), error.into())),
         }
     };
-    let chunks = deployment.inventory.clients.chunks(SURVEYS_MAX);
     progress::show(
         || "asking the gateways".into(),
-        || {
-            chunks
-                .flat_map(|hosts| in_parallel(hosts, confirm))
-                .collect()
-        },
+        || at_all(&deployment.inventory.clients, confirm).collect(),
     )
 }
 
@@ -205,26 +198,22 @@ pub(super) fn statuses<'a>(deployment: &'a Deployment) -> Vec<Status<'a>> {
             reached,
         }
     };
-    let chunks = hosts.chunks(SURVEYS_MAX);
-    chunks
-        .flat_map(|hosts| in_parallel(hosts.iter().copied(), status))
-        .collect()
+    at_all(&hosts, |host| status(*host)).collect()
 }
 
 /// Returns the hosts that may be changed, and the names of those that have failed.
 fn survey<'a>(deployment: &'a Deployment) -> (Vec<Client<'a>>, Vec<&'a str>) {
     let (mut clients, mut failed) = (Vec::new(), Vec::new());
-    for hosts in deployment.inventory.clients.chunks(SURVEYS_MAX) {
-        for (host, outcome) in in_parallel(hosts, |host| (host, Client::survey(deployment, host))) {
-            match outcome {
-                Ok(client) => clients.push(client),
-                Err(Error::Unreachable(name, reason)) if host.retired => {
-                    say!("{name} is retired and cannot be reached, so its files stay: {reason}");
-                }
-                Err(error) => {
-                    say!("{error}");
-                    failed.push(host.name.as_str());
-                }
+    let survey = |host| (host, Client::survey(deployment, host));
+    for (host, outcome) in at_all(&deployment.inventory.clients, survey) {
+        match outcome {
+            Ok(client) => clients.push(client),
+            Err(Error::Unreachable(name, reason)) if host.retired => {
+                say!("{name} is retired and cannot be reached, so its files stay: {reason}");
+            }
+            Err(error) => {
+                say!("{error}");
+                failed.push(host.name.as_str());
             }
         }
     }

@@ -1,6 +1,5 @@
 //! The survey of all hosts.
 
-use kontiki_client::in_parallel;
 use kontiki_client::metrics::Metrics;
 use kontiki_etcd::api::pb::etcdserverpb::StatusResponse;
 use kontiki_etcd::api::pb::kontiki::TimeoutsResponse;
@@ -10,6 +9,7 @@ use kontiki_node::observe::advice::findings::missing_data;
 use super::cluster::Writes;
 use super::error::Error;
 use super::inventory::Host;
+use super::logins::at_all;
 use super::plan::{Facts, Staged};
 use super::report::Report;
 use super::steps::Deployment;
@@ -46,11 +46,11 @@ pub(super) enum Health {
 }
 
 impl<'a> Deployment<'a> {
-    /// Reads the state of all hosts at once. Fails for a host of another cluster, so no step ever touches that.
+    /// Reads the state of all hosts. Fails for a host of another cluster, so no step ever touches that.
     pub(super) fn survey(&self) -> Result<Vec<State<'a>>, Error> {
         let survey = || {
-            let states = in_parallel(&self.inventory.hosts, |host| self.survey_host(host));
-            states.into_iter().collect::<Result<Vec<_>, _>>()
+            let states = at_all(&self.inventory.hosts, |host| self.survey_host(host));
+            states.collect::<Result<Vec<_>, _>>()
         };
         let states = progress::show(|| "surveying the hosts".into(), survey)?;
         if self.replaces_ca {

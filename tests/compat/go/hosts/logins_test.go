@@ -3,6 +3,7 @@
 package hosts
 
 import (
+	"fmt"
 	"os"
 	"strings"
 	"testing"
@@ -32,5 +33,25 @@ func TestOneLogin(t *testing.T) {
 	}
 	if left := member.Must(os.ReadDir(temporary)); len(left) > 0 {
 		t.Errorf("left behind: %v", left)
+	}
+}
+
+// TestJumpHost: a survey reaches 16 hosts behind an sshd with the default MaxStartups. All of them are the jump host itself.
+func TestJumpHost(t *testing.T) {
+	h := bootHosts(t, 1)[0]
+	// The hosts have an sshd of their own.
+	h.run("systemd-run /usr/sbin/sshd -D -p 2222 -oMaxStartups=100")
+	h.await("ss -Hltn | grep :2222")
+	config := t.TempDir() + "/config"
+	write(config, run(t, "cat", h.sshConfig)+"\nHost 10.0.1.*\nHostName 127.0.0.1\nPort 2222\nProxyJump "+h.address+"\n")
+	var hosts []*host
+	for number := range 16 {
+		behind := *h
+		behind.name, behind.address, behind.sshConfig = fmt.Sprint("m", number), fmt.Sprint("10.0.1.", number+1), config
+		hosts = append(hosts, &behind)
+	}
+	printed, _ := newSite(t, hosts).try("--status")
+	if strings.Count(printed, "not installed") != len(hosts) {
+		t.Error(printed)
 	}
 }
