@@ -10,11 +10,11 @@ fail() {
     exit 1
 }
 
-# Fails on a read error, which `test -e` and `grep -s` would take for an empty list.
+# Fails on an empty file, and on a read error, which `test -e` and `grep -s` would take for an empty list.
 read_served() {
     served=
     names=$(ls $etc) || return
-    if has_line "$names" served; then served=$(cat $etc/served) || return; fi
+    if has_line "$names" served; then served=$(grep . $etc/served) || return; fi
     last=$(echo "$served" | tail --lines 1)
 }
 
@@ -51,7 +51,7 @@ check)
     [ $# -eq 1 ] || { [ -L $data/log ] && [ -d $data/log ]; } ||
         fail "$data/log does not lead to the member's log: mount the log disk. $if_lost"
     read_served ||
-        fail "$etc/served cannot be read, so $data may have superseded data: give the file mode 644, or remove it to accept this data"
+        fail "$etc/served cannot be read or is empty, so $data may have superseded data: repair the file, with mode 644, or remove it to accept this data"
     [ -n "$incarnation" ] && [ "$incarnation" != "$last" ] || exit 0
     if has_line "$served" "$incarnation"; then
         fail "$data has superseded data: this host has since run with other data, which a mount may hide." \

@@ -46,7 +46,7 @@ flock --wait 120 9 || fail "a step of another kontiki deploy still holds $lock; 
 # survey [SCHEDULE]: prints one fact a line, and changes nothing.
 survey() {
     [ -d /run/systemd/system ] || fail "this host needs systemd"
-    [ $# -eq 0 ] || systemd-analyze calendar -- "$1" >/dev/null
+    [ $# -eq 0 ] || check_schedule "$1"
     for mark in changed prepared started; do
         if [ -e $etc/$mark ]; then echo $mark; fi
     done
@@ -88,6 +88,13 @@ survey() {
         esac
         echo
     done
+}
+
+# check_schedule SCHEDULE
+check_schedule() {
+    remedy="correct backup.schedule in the inventory, as in daily or '*-*-* 03:00'"
+    times=$(systemd-analyze calendar -- "$1") || fail "the schedule '$1' is not a calendar event of systemd; $remedy"
+    case "$times" in *"Next elapse: never"*) fail "the schedule '$1' has no future time, so no backup would run; $remedy" ;; esac
 }
 
 # print_disabled UNIT [is-active]: with the second argument, a stopped unit counts too.
@@ -321,6 +328,7 @@ preflight() {
 # Lets the next start use data that has never run here. guard.sh then records it, and is strict again.
 expect_new_data() {
     touch $data_mark
+    [ -s $etc/served ] || rm -f $etc/served
     [ -e $etc/served ] || return 0
     sed '/^only /d' $etc/served >$etc/served.new
     commit $etc/served
@@ -511,11 +519,15 @@ uninstall() {
     [ -e $state/data ] || [ -e $etc/started ] || delete_marks
 }
 
-# Succeeds if the data that has last run here is in sight. Older deployments have no list of that data.
+# Succeeds if the data that has last run here is in sight. Without a list of that data, any data on the disk counts.
 sees_last_data() {
     last=
-    ! ls $etc | grep -qx served || last=$(tail --lines 1 $etc/served) ||
-        fail "cannot read $etc/served, which names the member's data; repair or remove that file"
+    if ls $etc | grep -qx served; then
+        last=$(tail --lines 1 $etc/served | grep -x '"incarnation":"[0-9a-f]*"') ||
+            fail "cannot read $etc/served, which names the member's data; repair that file, or mount the disk and remove it"
+    elif [ "$(systemctl show --value --property LoadState var-lib-kontiki.mount)" = loaded ]; then
+        mountpoint --quiet $state || return 1
+    fi
     grep -qsaF -e "$last" $state/data/identity* $state/data-until-*/identity*
 }
 

@@ -265,8 +265,10 @@ func TestScheduledBackup(t *testing.T) {
 	hosts := bootHosts(t, 2)
 	s := newSite(t, hosts[:1])
 	h := s.hosts[0]
-	s.more = "backup: {schedule: sometimes, keep: 2}"
-	s.fails("sometimes")
+	s.more = "backup: {schedule: dayly, keep: 2}"
+	s.fails("'dayly' is not a calendar event")
+	s.more = "backup: {schedule: 2020-01-01, keep: 2}"
+	s.fails("no backup would run")
 	s.more = ""
 	s.apply()
 	client := s.connect(h)

@@ -147,6 +147,7 @@ func TestLateMount(t *testing.T) {
 	h.await("journalctl | grep 'served cannot be read'")
 	// With a loop of links, even the test for the file's existence fails.
 	h.run(stop + "cd /etc/kontiki; mv served /root; ln -s served served; ! systemctl start kontiki")
+	h.run(stop + "rm /etc/kontiki/served; install --mode 644 /dev/null /etc/kontiki/served; ! systemctl start kontiki")
 	h.run(stop + "rm /etc/kontiki/served; install --mode 644 /root/served /etc/kontiki; umount /var/lib/kontiki" + start)
 	s.holds([]string{"new"}, h)
 	h.run(stop + mount + "; rm /etc/kontiki/served" + start)
@@ -231,7 +232,13 @@ func TestDeletionNeedsTheDisk(t *testing.T) {
 	member.Must(os.Stat(s.pki("founded")))
 	h.run("mv -T " + unmountedDisk + " " + mountPoint + "; cd /etc/kontiki; mv served /root; ln -s served served")
 	s.fails("cannot read /etc/kontiki/served", "--remove", "--delete-data")
-	h.run("rm /etc/kontiki/served; mv /root/served /etc/kontiki")
+	// Without a list, older data beneath the mount point must not pass for the disk.
+	const mountUnit = "/run/systemd/system/var-lib-kontiki.mount"
+	h.run("rm /etc/kontiki/served; touch /etc/kontiki/served; cp -a " + mountPoint + " " + unmountedDisk)
+	s.fails("cannot read /etc/kontiki/served", "--remove", "--delete-data")
+	h.run(`rm /etc/kontiki/served; printf '[Mount]\nWhat=late\nWhere=/var/lib/kontiki\n' >` + mountUnit + "; systemctl daemon-reload")
+	s.fails("mount its disk", "--remove", "--delete-data")
+	h.run("rm -r " + mountUnit + " " + unmountedDisk + "; systemctl daemon-reload; mv /root/served /etc/kontiki")
 	s.apply("--remove", "--delete-data")
 	h.run(`test -z "$(ls -A ` + mountPoint + `)"`)
 
