@@ -62,3 +62,26 @@ func TestPackageUnderSystemd(t *testing.T) {
 		t.Errorf("left behind:\n%s", left)
 	}
 }
+
+// TestMountStartsOnlyWithData: a late disk with the member's data starts it, and an empty disk does not.
+func TestMountStartsOnlyWithData(t *testing.T) {
+	h := bootHosts(t, 1)[0]
+	run(t, "cp", makePackage(t), h.root+"/tmp/kontiki.deb")
+	// An older package has left the link.
+	h.run(`cd /etc/systemd/system; mkdir var-lib-kontiki.mount.wants /var/lib/disk
+		ln -s /usr/lib/systemd/system/kontiki.service var-lib-kontiki.mount.wants
+		printf '[Mount]\nWhat=/var/lib/disk\nWhere=/var/lib/kontiki\nOptions=bind\n' >var-lib-kontiki.mount
+		dpkg --install /tmp/kontiki.deb; systemctl enable --now kontiki; kontiki ctl put key kept`)
+	mount := func(disk string) {
+		h.run("systemctl stop kontiki; systemctl stop var-lib-kontiki.mount; mount --bind " + disk + " /var/lib/kontiki")
+		h.await("systemctl is-active var-lib-kontiki.mount; systemctl list-jobs | grep 'No jobs'")
+	}
+	h.run("mkdir /var/lib/empty")
+	mount("/var/lib/empty")
+	h.run(`test -z "$(ls -A /var/lib/empty)"; ! systemctl is-active kontiki`)
+	mount("/var/lib/disk")
+	contains(t, h.run("kontiki ctl get key"), "kept")
+	h.run("systemctl disable kontiki")
+	mount("/var/lib/disk")
+	h.run("! systemctl is-active kontiki")
+}
