@@ -24,6 +24,8 @@ pub const EDGE_PIECE_PAUSE: Duration = Duration::from_micros(20);
 pub const READ_WHOLE_BYTES_SHORT: u32 = 16 * KIB as u32;
 /// Memory for the pages of one core's cursors, at most. Further cursors wait for their turn.
 pub const EDGE_CURSOR_PAGES_BYTES_MAX: u64 = 64 * MIB;
+/// Time after which a page that waits for its turn looks for free memory again. Below [`EDGE_TICK_MS`].
+pub const EDGE_PAGE_RETRY: Duration = Duration::from_millis(250);
 /// Memory of a large response beside its keys: its task and its cursors.
 pub const EDGE_LARGE_BYTES: usize = 4 * KIB as usize;
 /// Time between two attempts to get memory that other cores may have freed.

@@ -205,7 +205,7 @@ impl Budget {
     }
 
     /// Tells the connections of all cores, for their next tick, that a client waits for a share.
-    fn note_contention(&self, share: Share, now: Instant) {
+    pub(crate) fn note_contention(&self, share: Share, now: Instant) {
         let until = now + Duration::from_millis(EDGE_TICK_MS);
         self.all.contended_until[share as usize].store(until.0, Ordering::Relaxed);
     }

@@ -9,8 +9,8 @@ use std::task::{Poll, Waker};
 /// Units that tasks get in the order of their requests. They get them without a poll, so a task that its owner does not poll
 /// holds up no other.
 pub(crate) struct Semaphore {
-    total: usize,
-    free: Cell<usize>,
+    total: Cell<usize>,
+    taken: Cell<usize>,
     /// Waiting tasks with the units that they want, by their place in the line.
     line: RefCell<BTreeMap<u64, (usize, Option<Waker>)>>,
     last_place: Cell<u64>,
@@ -26,8 +26,8 @@ pub(crate) struct Permit {
 impl Semaphore {
     pub(crate) fn new(total: usize) -> Rc<Semaphore> {
         Rc::new(Semaphore {
-            total,
-            free: Cell::new(total),
+            total: Cell::new(total),
+            taken: Cell::new(0),
             line: RefCell::default(),
             last_place: Cell::new(0),
         })
@@ -35,7 +35,7 @@ impl Semaphore {
 
     /// Waits for `units`, or for the whole room if that is smaller.
     pub(crate) async fn take(self: &Rc<Self>, units: usize) -> Permit {
-        let (units, place) = (units.min(self.total), self.last_place.get() + 1);
+        let (units, place) = (units.min(self.total.get()), self.last_place.get() + 1);
         self.last_place.set(place);
         self.line.borrow_mut().insert(place, (units, None));
         let permit = Permit {
@@ -55,17 +55,15 @@ impl Semaphore {
         permit
     }
 
-    pub(crate) fn total(&self) -> usize {
-        self.total
+    /// Changes the size of the room. Tasks keep the units that they have.
+    pub(crate) fn set_total(&self, total: usize) {
+        self.total.set(total);
+        self.grant();
     }
 
-    /// Returns the units that a new task would get at once.
-    pub(crate) fn available(&self) -> usize {
-        if self.is_contended() {
-            0
-        } else {
-            self.free.get()
-        }
+    /// Returns whether no task has units, and so none waits.
+    pub(crate) fn is_unused(&self) -> bool {
+        self.taken.get() == 0
     }
 
     /// Returns whether a task waits.
@@ -77,9 +75,11 @@ impl Semaphore {
     fn grant(&self) {
         let mut line = self.line.borrow_mut();
         while let Some(first) = line.first_entry()
-            && let Some(free) = self.free.get().checked_sub(first.get().0)
+            && let taken = self.taken.get() + first.get().0
+            // The room may have shrunk below what the task wants.
+            && (taken <= self.total.get() || self.is_unused())
         {
-            self.free.set(free);
+            self.taken.set(taken);
             if let (_, Some(waker)) = first.remove() {
                 waker.wake();
             }
@@ -92,7 +92,7 @@ impl Permit {
     pub(crate) fn shrink_to(&mut self, units: usize) {
         let spare = self.units.saturating_sub(units);
         self.units -= spare;
-        self.room.free.update(|free| free + spare);
+        self.room.taken.update(|taken| taken - spare);
         self.room.grant();
     }
 }
@@ -129,9 +129,16 @@ mod tests {
             first.shrink_to(4);
             // The large one is not polled before the small one has its units.
             let permits = (first, small.await, large.await);
-            assert_eq!((room.free.get(), room.is_contended()), (0, false));
+            assert_eq!((room.taken.get(), room.is_contended()), (10, false));
             drop(permits);
-            assert_eq!(room.take(99).await.units, 10);
+            let whole = room.take(99).await;
+            assert_eq!(whole.units, 10);
+            // A smaller room still serves the tasks that were waiting.
+            let mut waiting = Box::pin(room.take(8));
+            assert!(poll_once(&mut waiting).await.is_none());
+            room.set_total(5);
+            drop(whole);
+            assert!(poll_once(waiting).await.is_some());
         });
     }
 }

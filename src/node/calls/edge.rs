@@ -114,7 +114,7 @@ impl Edge {
             notes: Notes::new(&budget, &clock, config.slow_request),
             partial_calls: PartialCalls::new(),
             checked_tokens: RefCell::default(),
-            turns: Turns::new(&budget, config.loads.core_count()),
+            turns: Turns::new(),
             config,
             router,
             clock,
@@ -250,7 +250,7 @@ impl Edge {
 
     /// Returns whether large reads wait for memory that stalled clients may hold.
     pub(crate) fn has_waiting_readers(&self) -> bool {
-        self.turns.pages.is_contended() || self.budget.is_contended(Share::Listings)
+        self.budget.is_contended(Share::Listings)
     }
 
     /// Returns whether others need the memory of a connection that serves one call at a time.

@@ -2,6 +2,7 @@
 //!
 //! Each is a future that its connection polls when the last piece has left. It must never hold more than one page of a
 //! cursor, and it waits for the memory of that page in a fair line. So many readers take longer, but no more memory.
+//! A page is booked at its largest possible size until it arrives, and then at the memory that it holds.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -23,26 +24,25 @@ use kontiki_etcd::api::status::{self, Code, Status};
 use super::ask::ShardClient;
 use super::edge::Edge;
 use crate::budget::semaphore::{Permit, Semaphore};
-use crate::budget::{Budget, Held, Share};
-use crate::limits::{EDGE_CURSOR_PAGES_BYTES_MAX, EDGE_LARGE_BYTES, EDGE_PIECE_PAUSE};
+use crate::budget::{Held, Share};
+use crate::limits::{
+    EDGE_CURSOR_PAGES_BYTES_MAX, EDGE_LARGE_BYTES, EDGE_PAGE_RETRY, EDGE_PIECE_PAUSE,
+};
 use crate::observe::counters::count;
 use crate::observe::observer::Source;
 
 /// Turns of the large responses of one core.
 pub(crate) struct Turns {
-    /// Bytes for pages of cursors and of streamed reads.
-    pub(crate) pages: Rc<Semaphore>,
+    /// Bytes for pages of cursors and of streamed reads. Each request for a page sets their total.
+    pages: Rc<Semaphore>,
     /// The right to work on one piece, after a pause. So other calls wait for one piece at most.
     pace: Rc<Semaphore>,
 }
 
 impl Turns {
-    pub(crate) fn new(budget: &Budget, core_count: usize) -> Turns {
-        // The other half is for whole responses, and for light clients.
-        let bytes = budget.bytes_max(Share::Listings) / 2;
-        let bytes = bytes / core_count.max(1) as u64;
+    pub(crate) fn new() -> Turns {
         Turns {
-            pages: Semaphore::new(bytes.clamp(1, EDGE_CURSOR_PAGES_BYTES_MAX) as usize),
+            pages: Semaphore::new(1),
             pace: Semaphore::new(1),
         }
     }
@@ -50,9 +50,9 @@ impl Turns {
 
 /// A connection's part in the [`Turns`].
 pub(crate) struct OwnTurns {
-    /// Half of the bytes for pages.
+    /// Bytes for the pages of this connection. Each request for a page sets their total.
     pub(crate) pages: Rc<Semaphore>,
-    /// Memory of a page that has passed the line of the core.
+    /// Memory of a page that has passed the line of the core, as far as the call does not count it yet.
     pub(crate) extra_page: Held,
     /// Set if the call may stop at any wait, so that it must not hold up the pace of others.
     pub(crate) may_pause: bool,
@@ -129,6 +129,8 @@ struct Sender {
     own_turns: OwnTurns,
     /// Turns of the connection and of the core, from the question for a page until that page has left.
     turn: [Option<Permit>; 2],
+    /// Size of that page's largest key with its value. A later piece may be larger by that much.
+    largest_bytes: usize,
     outlet: Rc<Outlet>,
 }
 
@@ -146,6 +148,7 @@ impl Sender {
             shard,
             own_turns,
             turn: [None, None],
+            largest_bytes: 0,
             outlet: Rc::default(),
         }
     }
@@ -191,9 +194,7 @@ impl Sender {
         let mut question = Some(pager.ask());
         while let Some(range) = question.take() {
             let (header, page) = self.ask(range.into(), pager.page_bytes_max()).await?;
-            for permit in self.turn.iter_mut().flatten() {
-                permit.shrink_to(page.kvs.iter().map(KeyValue::held_bytes).sum());
-            }
+            self.shrink_turn(0, page.kvs.iter().map(KeyValue::held_bytes).sum());
             let piece = match pager.answer(&self.edge.identity, header, page) {
                 Step::Ask(next) => {
                     question = Some(next);
@@ -251,7 +252,9 @@ impl Sender {
             let pace = self.pace(is_paced).await;
             let piece = large.next_piece();
             drop(pace);
-            self.outlet.held_bytes.set(large.held_bytes() + piece.len());
+            let held_bytes = large.held_bytes() + piece.len();
+            self.shrink_turn(held_bytes, self.largest_bytes);
+            self.outlet.held_bytes.set(held_bytes);
             self.outlet.piece.set(Some(piece));
             let mut is_taken = false;
             // The connection polls again when the piece has left.
@@ -284,6 +287,15 @@ impl Sender {
         Ok(page)
     }
 
+    /// Keeps only the bytes that the call counts for its page, and `more_bytes`.
+    fn shrink_turn(&mut self, counted_bytes: usize, more_bytes: usize) {
+        for permit in self.turn.iter_mut().flatten() {
+            permit.shrink_to(counted_bytes + more_bytes);
+        }
+        let extra = &self.own_turns.extra_page;
+        extra.set(extra.bytes().min(more_bytes));
+    }
+
     fn end_turn(&mut self) {
         self.turn = [None, None];
         self.own_turns.extra_page.set(0);
@@ -296,25 +308,45 @@ impl Sender {
         bytes: usize,
     ) -> Result<(Header, RangeResponse), Status> {
         self.end_turn();
-        let (own, core, extra) = (
-            &self.own_turns.pages,
-            &self.edge.turns.pages,
-            &self.own_turns.extra_page,
-        );
-        let is_only_page = own.available() == own.total();
+        let (own, core) = (&self.own_turns.pages, &self.edge.turns.pages);
+        // The other half is for whole responses, and for light clients.
+        let all_bytes = self.edge.budget.bytes_max(Share::Listings) / 2;
+        let part = |count: usize| (all_bytes / count as u64).clamp(1, EDGE_CURSOR_PAGES_BYTES_MAX);
+        core.set_total(part(self.edge.config.loads.core_count().max(1)) as usize);
+        own.set_total(part(1).div_ceil(2) as usize);
+        let is_only_page = own.is_unused();
         self.turn[0] = Some(own.take(bytes).await);
-        // Stalled readers keep their turns for seconds, which a light client must not wait for.
-        if is_only_page
-            && core.available() < bytes.min(core.total())
-            && extra.has_fair_room(bytes as u64)
-        {
-            extra.set(bytes);
-        } else {
-            self.turn[1] = Some(core.take(bytes).await);
-        }
+        let in_line = async { Some(core.take(bytes).await) };
+        let passing = async {
+            self.book_extra_page(bytes, is_only_page).await;
+            None
+        };
+        self.turn[1] = futures_lite::future::or(in_line, passing).await;
         match self.client.ask_shard(self.shard, request).await? {
-            (header, Response::Range(page)) => Ok((header, page)),
+            (header, Response::Range(page)) => {
+                let sizes = page.kvs.iter().map(KeyValue::held_bytes);
+                self.largest_bytes = sizes.max().unwrap_or(0);
+                Ok((header, page))
+            }
             _ => Err(status::WRONG_ANSWER),
         }
+    }
+
+    /// Books a page without a turn of the core, once the share has room. Stalled readers keep their turns for long.
+    async fn book_extra_page(&self, bytes: usize, is_only_page: bool) {
+        let (budget, extra) = (&self.edge.budget, &self.own_turns.extra_page);
+        let has_room = || {
+            (is_only_page || !budget.is_half_full(Share::Listings))
+                && extra.has_fair_room(bytes as u64)
+        };
+        let mut has_waited = false;
+        while !has_room() {
+            // A short wait is for pages that are being read, and must not end the calls of stalled readers.
+            if std::mem::replace(&mut has_waited, true) {
+                budget.note_contention(Share::Listings, self.edge.clock.now());
+            }
+            self.edge.clock.sleep(EDGE_PAGE_RETRY).await;
+        }
+        extra.set(bytes);
     }
 }

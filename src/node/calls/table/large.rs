@@ -67,9 +67,8 @@ impl<S: Sink> Calls<S> {
     }
 
     fn page_turns(&mut self) -> OwnTurns {
-        let new = || Semaphore::new(self.edge.turns.pages.total().div_ceil(2));
         OwnTurns {
-            pages: Rc::clone(self.page_turns.get_or_insert_with(new)),
+            pages: Rc::clone(self.page_turns.get_or_insert_with(|| Semaphore::new(1))),
             extra_page: self.held[Share::Listings as usize].sibling(Share::Listings),
             may_pause: S::MAY_PAUSE,
         }

@@ -15,12 +15,13 @@ use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::keyspace::txn::PlanJob;
 use kontiki_engine::shard::event::{ReadRequest, Refusal, Request, Response};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
-use kontiki_node::limits::EDGE_STALL_MS_SHORT;
+use kontiki_node::limits::{EDGE_STALL_MS_SHORT, EDGE_TICK_MS};
 use kontiki_node::rpc::EdgeConfig;
 
 use super::support::{Core, call, finish, frame, head, run, settle, with_time};
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
+const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
 const KEYS: usize = 2_000;
 const VALUE_BYTES: usize = 1_000;
 
@@ -39,9 +40,13 @@ fn keyspace() -> Keyspace {
 }
 
 pub(super) fn put_keys(keyspace: &mut Keyspace, numbers: std::ops::Range<usize>) {
+    put_values(keyspace, numbers, VALUE_BYTES);
+}
+
+fn put_values(keyspace: &mut Keyspace, numbers: std::ops::Range<usize>, value_bytes: usize) {
     let puts = numbers.map(|number| Effect::Put {
         key: format!("{number:05}").into(),
-        value: vec![(number % 7) as u8; VALUE_BYTES].into(),
+        value: vec![(number % 7) as u8; value_bytes].into(),
         lease: 0,
     });
     let entry = rkyv::to_bytes::<rkyv::rancor::Error>(&puts.collect::<Vec<_>>()).unwrap();
@@ -93,6 +98,15 @@ fn start(held_bytes_max: u64) -> (Core, Rc<RefCell<Keyspace>>) {
 async fn pass_pauses(core: &Core) {
     for _ in 0..10 {
         with_time(core, settle()).await;
+    }
+}
+
+/// Moves the clock in steps, so that each retry and each tick runs.
+async fn pass_time(core: &Core, span_ms: u64) {
+    const STEP_MS: u64 = 50;
+    for _ in 0..span_ms / STEP_MS {
+        core.clock.advance(Duration::from_millis(STEP_MS));
+        settle().await;
     }
 }
 
@@ -157,7 +171,7 @@ fn transactions_have_cursors() {
 fn stalled_reader_is_cut_off() {
     run(async {
         // Room for one page.
-        let (core, _) = start(2 << 20);
+        let (core, _) = start(3 << 19);
         let (stream, _server) = core.connect(1 << 20);
         let (mut stalled, connection) = h2::client::handshake(stream).await.unwrap();
         tokio::task::spawn_local(connection);
@@ -170,12 +184,56 @@ fn stalled_reader_is_cut_off() {
         assert!(!waiting.is_finished());
         assert!((100_000..700_000).contains(&core.edge.held_bytes()));
 
-        core.clock
-            .advance(Duration::from_millis(EDGE_STALL_MS_SHORT + 1_000));
+        pass_time(&core, EDGE_STALL_MS_SHORT + 2 * EDGE_TICK_MS).await;
         let reply = with_time(&core, waiting).await.unwrap();
         assert_eq!(reply.message::<pb::RangeResponse>().kvs.len(), KEYS);
         assert!(finish(response).await.is_err());
     });
+}
+
+/// Goal: many streamed lists survive a long pause of their clients, while their pages fit into the memory.
+#[test]
+fn paused_streams_were_reset() {
+    const STREAMS: usize = 40;
+    // Larger values are shared with the keyspace, and smaller ones are copied.
+    for (connection_count, value_bytes) in [(STREAMS, 1_000), (STREAMS, 10_000), (1, 10_000)] {
+        run(async {
+            // That of a budget of 702 MiB.
+            let (core, keyspace) = start(175 << 20);
+            let key_count = 3_000_000 / value_bytes;
+            keyspace.replace(Keyspace::new());
+            put_values(&mut keyspace.borrow_mut(), 0..key_count, value_bytes);
+            core.revision.set(2);
+            let mut responses = Vec::new();
+            for _ in 0..connection_count {
+                // The window ends in a page of full size.
+                let (mut client, connection) = h2::client::Builder::new()
+                    .initial_window_size(1_500_000)
+                    .initial_connection_window_size(1 << 30)
+                    .handshake::<_, Bytes>(core.connect(1 << 20).0)
+                    .await
+                    .unwrap();
+                tokio::task::spawn_local(connection);
+                for _ in 0..STREAMS / connection_count {
+                    let (response, mut stream) =
+                        client.send_request(head(RANGE_STREAM), false).unwrap();
+                    stream.send_data(frame(&all()), true).unwrap();
+                    responses.push(response);
+                }
+            }
+            for _ in 0..50 {
+                pass_pauses(&core).await;
+            }
+            pass_time(&core, 3 * EDGE_STALL_MS_SHORT).await;
+            let readers = responses.into_iter().map(finish);
+            for reader in Vec::from_iter(readers.map(tokio::task::spawn_local)) {
+                let reply = with_time(&core, reader).await.unwrap().expect("no reset");
+                assert_eq!(reply.message, "");
+                assert!(reply.body.len() > key_count * value_bytes);
+            }
+            assert_eq!(core.edge.held_bytes(), 0);
+        });
+    }
 }
 
 /// Goal: a single list does not wait until stalled readers of many lists are cut off.
