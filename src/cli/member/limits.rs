@@ -1,23 +1,92 @@
-//! Limits of the machine and of this process's control groups, from the kernel's files.
+//! The memory limit of the machine and of this process's control groups, from the kernel's files. The default memory
+//! budget follows it.
 
 use std::fs::read_to_string;
+use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use kontiki_node::config;
+use kontiki_node::config::{MemoryPlan, meminfo_bytes};
+use kontiki_node::io::{clock, memory_budget};
 
-/// Returns the memory that this process may use. `root` is the directory with `proc` and `sys`.
-pub(crate) fn memory_bytes(root: &Path) -> Option<u64> {
-    let meminfo = read_to_string(root.join("proc/meminfo")).ok();
-    let groups = read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
-    let read = |path| read_to_string(root.join("sys/fs/cgroup").join(path)).ok();
-    let limits = Vec::from_iter(groups.lines().flat_map(limit_files).filter_map(read));
-    let limit = config::memory_limit(meminfo.as_deref(), limits.iter().map(String::as_str));
-    // Without overcommit, allocations fail at the commit limit, which by default is half of the memory.
-    let mode = read_to_string(root.join("proc/sys/vm/overcommit_memory")).unwrap_or_default();
-    let commit_limit = meminfo
-        .filter(|_| mode.trim() == "2")
-        .and_then(|text| config::meminfo_bytes(&text, "CommitLimit:"));
-    limit.into_iter().chain(commit_limit).min()
+/// Time between two readings of the limit.
+const READ_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Memory that this process may use.
+pub(super) struct MemoryLimit {
+    pub(super) bytes: u64,
+    /// Files that exist and are unreadable, each with its error.
+    pub(super) errors: Vec<String>,
+}
+
+impl MemoryLimit {
+    /// Reads the lowest limit. `root` is the directory with `proc` and `sys`.
+    pub(super) fn read(root: &Path) -> MemoryLimit {
+        let mut errors = Vec::new();
+        let mut read = |path: &Path| {
+            let path = root.join(path);
+            read_to_string(&path).unwrap_or_else(|error| {
+                if error.kind() != io::ErrorKind::NotFound {
+                    errors.push(format!("{}: {error}", path.display()));
+                }
+                String::new()
+            })
+        };
+        let [meminfo, groups, mode] = ["meminfo", "self/cgroup", "sys/vm/overcommit_memory"]
+            .map(|name| read(&Path::new("proc").join(name)));
+        // A sandbox may hide the file. Where it exists, it may show a container's limit.
+        let total = meminfo_bytes(&meminfo, "MemTotal:").unwrap_or_else(machine_bytes);
+        // Without overcommit, allocations fail at the commit limit, which by default is half of the memory.
+        let commit_limit = meminfo_bytes(&meminfo, "CommitLimit:").filter(|_| mode.trim() == "2");
+        // Without the list of groups, a container still has its own group at the root.
+        let groups = match groups.as_str() {
+            "" => "0::/\n1:memory:/",
+            groups => groups,
+        };
+        let files = groups.lines().flat_map(limit_files);
+        // "max" means no limit and is no number.
+        let limits = files.filter_map(|file| read(&file).trim().parse().ok());
+        let bytes = limits.chain(commit_limit).fold(total, u64::min);
+        MemoryLimit { bytes, errors }
+    }
+
+    /// Starts the thread that changes the memory budget with the limit. `plan` is that for the present limit.
+    pub(super) fn follow(mut self, mut plan: MemoryPlan) -> io::Result<()> {
+        let follow = move || {
+            loop {
+                clock::pause(READ_INTERVAL);
+                self.update(Path::new("/"));
+                let next = MemoryPlan::new(self.bytes, plan.fixed, None);
+                if next == std::mem::replace(&mut plan, next) {
+                    continue;
+                }
+                memory_budget::set(plan.budget_bytes);
+                tracing::info!(
+                    memory_limit_bytes = self.bytes,
+                    memory_budget_bytes = plan.budget_bytes,
+                    "the memory limit has changed"
+                );
+                if let Some(shortage) = plan.shortage {
+                    tracing::warn!("{shortage}");
+                }
+            }
+        };
+        let thread = std::thread::Builder::new().name("memory-limit".into());
+        thread.spawn(follow).map(drop)
+    }
+
+    /// Reads the limit again. A new error, such as a lack of file descriptors, may hide a limit, and so changes nothing.
+    fn update(&mut self, root: &Path) {
+        let next = MemoryLimit::read(root);
+        if next.errors.iter().all(|error| self.errors.contains(error)) {
+            *self = next;
+        }
+    }
+}
+
+fn machine_bytes() -> u64 {
+    let machine = rustix::system::sysinfo();
+    machine.totalram * u64::from(machine.mem_unit)
 }
 
 /// Returns the files for one line of `/proc/self/cgroup` (`id:controllers:path`), from the group up to the root. In a
@@ -29,8 +98,10 @@ fn limit_files(group: &str) -> Vec<PathBuf> {
     };
     let (mount, names): (_, &[_]) = match controllers {
         // Above `memory.high` the kernel throttles the process. Without swap, that stops a member as surely as a kill.
-        "" => ("", &["memory.max", "memory.high"]),
-        v1 if v1.split(',').any(|name| name == "memory") => ("memory", &["memory.limit_in_bytes"]),
+        "" => ("sys/fs/cgroup", &["memory.max", "memory.high"]),
+        v1 if v1.split(',').any(|name| name == "memory") => {
+            ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
+        }
         _ => return Vec::new(),
     };
     let groups = Path::new(path.trim_start_matches('/')).ancestors();
@@ -47,21 +118,23 @@ fn limit_files(group: &str) -> Vec<PathBuf> {
 mod tests {
     use super::*;
 
+    fn write(root: &Path, path: &str, text: &str) {
+        let path = root.join(path);
+        std::fs::create_dir_all(path.parent().expect("below the root")).expect("created");
+        std::fs::write(path, text).expect("written");
+    }
+
     /// Checks the memory of a process in the group `a/b` of a machine with 1,024,000 bytes and these files.
     #[track_caller]
     fn check(files: &[(&str, &str)], expected: u64) {
         let root = tempfile::tempdir().expect("a directory");
-        let write = |path: &str, text: &str| {
-            let path = root.path().join(path);
-            std::fs::create_dir_all(path.parent().expect("below the root")).expect("created");
-            std::fs::write(path, text).expect("written");
-        };
+        let write = |path: &str, text| write(root.path(), path, text);
         write("proc/meminfo", "MemTotal: 1000 kB\n");
         write("proc/self/cgroup", "4:memory:/a/b\n0::/a/b\n");
         for (path, text) in files {
             write(&format!("sys/fs/cgroup/{path}"), text);
         }
-        assert_eq!(memory_bytes(root.path()), Some(expected));
+        assert_eq!(MemoryLimit::read(root.path()).bytes, expected);
     }
 
     /// Goal: the lowest of `memory.max` and `memory.high` counts, in the own group and those above it.
@@ -84,5 +157,38 @@ mod tests {
             600,
         );
         check(&[("memory/a/memory.limit_in_bytes", "500\n")], 500);
+    }
+
+    /// Goal: without `/proc`, the machine's memory and a container's limit still count.
+    #[test]
+    fn hidden_files_gave_a_small_default() {
+        let root = tempfile::tempdir().expect("a directory");
+        let meminfo = read_to_string("/proc/meminfo").expect("readable");
+        let total = meminfo_bytes(&meminfo, "MemTotal:").expect("a size");
+        assert!(MemoryLimit::read(root.path()).bytes >= total);
+        write(root.path(), "sys/fs/cgroup/memory.max", "900\n");
+        assert_eq!(MemoryLimit::read(root.path()).bytes, 900);
+    }
+
+    /// Goal: a file that becomes unreadable keeps its limit. A file that was never readable is named, and stops no update.
+    #[test]
+    fn unreadable_file_lifts_no_limit() {
+        const FILE: &str = "sys/fs/cgroup/memory.max";
+        let directory = tempfile::tempdir().expect("a directory");
+        let root = directory.path();
+        // Even root cannot read a directory.
+        write(root, "proc/meminfo/file", "");
+        write(root, FILE, "900\n");
+        let mut limit = MemoryLimit::read(root);
+        assert!(limit.errors[0].contains("proc/meminfo: "));
+        for bytes in [2_000, 700] {
+            write(root, FILE, &bytes.to_string());
+            limit.update(root);
+            assert_eq!(limit.bytes, bytes);
+        }
+        std::fs::remove_file(root.join(FILE)).expect("removed");
+        std::fs::create_dir(root.join(FILE)).expect("created");
+        limit.update(root);
+        assert_eq!(limit.bytes, 700);
     }
 }

@@ -13,9 +13,11 @@ use kontiki_node::config::{
 };
 use kontiki_node::datadir::directory::{may_exist, permission};
 use kontiki_node::io::fatal::FATAL_TARGET;
+use kontiki_node::io::memory_budget;
 use kontiki_node::logging::{self, LoggingError};
 use kontiki_node::server;
 
+use self::limits::MemoryLimit;
 use crate::etcd_names::{self, Program};
 use crate::terminal::output::{fail, finish};
 use crate::terminal::read_at_most;
@@ -36,8 +38,21 @@ pub(crate) fn serve(mut config: Config, notices: Vec<Notice>) -> ExitCode {
     if let Err(error) = tikv_jemalloc_ctl::background_thread::write(true) {
         tracing::warn!("cannot start the thread that returns freed memory to the kernel: {error}");
     }
-    let memory = server::plan_memory(&mut config, limits::memory_bytes(Path::new("/")));
+    let limit = MemoryLimit::read(Path::new("/"));
+    for error in &limit.errors {
+        tracing::warn!(
+            "cannot read {error}; the default memory budget ignores any limit in that file: make it readable, or set \
+             --memory-budget-bytes"
+        );
+    }
+    let memory = server::plan_memory(&mut config, limit.bytes);
     let memory_budget_bytes = memory.budget_bytes;
+    memory_budget::set(memory_budget_bytes);
+    if config.memory_budget_bytes.is_none()
+        && let Err(error) = limit.follow(memory)
+    {
+        return fail(format!("cannot start a thread: {error}"));
+    }
     config.memory_budget_bytes = Some(memory_budget_bytes);
     tracing::info!(
         name = %config.name,

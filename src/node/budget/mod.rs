@@ -21,6 +21,7 @@ use kontiki_engine::base::{CoreId, Instant};
 use self::fairness::{GROUPS, GroupMemory, Groups};
 use self::waiter::Line;
 use crate::io::core_clock::Clock;
+use crate::io::memory_budget;
 use crate::io::spread::Loads;
 use crate::limits::{
     EDGE_BUFFERS_SHORT_DIVISOR, EDGE_CONNECTION_WINDOW_BYTES, EDGE_CONNECTIONS_BYTES_MIN,
@@ -125,8 +126,8 @@ impl ClientMemory {
 /// One core's part of the [`ClientMemory`].
 pub(crate) struct Budget {
     all: Arc<ClientMemory>,
-    /// Memory for the clients of all cores, of which the limits of the shares are parts.
-    pub(crate) held_bytes_max: u64,
+    /// Memory for the clients of all cores under any memory budget.
+    held_bytes_max: u64,
     held: [Cell<u64>; Share::COUNT],
     /// Part of `held` that `all` contains.
     told: [Cell<u64>; Share::COUNT],
@@ -230,13 +231,19 @@ impl Budget {
         }
     }
 
+    /// Returns the memory for the clients of all cores, of which the limits of the shares are parts.
+    pub(crate) fn client_bytes(&self) -> u64 {
+        memory_budget::client_bytes(self.held_bytes_max)
+    }
+
     pub(crate) fn bytes_max(&self, share: Share) -> u64 {
+        let all = self.client_bytes();
         match share {
-            Share::Metrics => self.held_bytes_max / 32,
-            Share::Calls | Share::Watches => self.held_bytes_max / 4,
-            Share::Listings | Share::Writes => self.held_bytes_max / 2,
-            Share::Sorts | Share::Backups | Share::Loans => self.held_bytes_max,
-            Share::Connections => self.held_bytes_max.max(EDGE_CONNECTIONS_BYTES_MIN),
+            Share::Metrics => all / 32,
+            Share::Calls | Share::Watches => all / 4,
+            Share::Listings | Share::Writes => all / 2,
+            Share::Sorts | Share::Backups | Share::Loans => all,
+            Share::Connections => all.max(EDGE_CONNECTIONS_BYTES_MIN),
             // It borrows what the other shares leave: their sum limits it too.
             Share::Waiting => self.bytes_max(Share::Connections),
             Share::Buffers => self.bytes_max(Share::Connections) / 2,

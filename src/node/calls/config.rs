@@ -63,7 +63,7 @@ pub struct EdgeConfig {
     pub connections_max: usize,
     /// Loads of all cores.
     pub loads: Arc<Loads>,
-    /// Memory for the clients of all cores, of which the limits of the shares are parts.
+    /// Memory for the clients of all cores, at most. A small memory budget allows less.
     pub held_bytes_max: u64,
     /// Memory that they hold.
     pub memory: Arc<ClientMemory>,

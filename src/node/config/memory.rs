@@ -14,8 +14,8 @@ use std::fmt;
 
 use kontiki_engine::base::limits::{
     CHECKPOINT_RESERVE_HEADROOM_BYTES, CORE_FIXED_BYTES, KIB, LOG_BYTES_MAX,
-    MEMORY_BUDGET_BYTES_FALLBACK, MEMORY_BUDGET_BYTES_MIN, MEMORY_BUDGET_SHARE_DIVISOR, MIB,
-    RECENT_ENTRIES_BYTES_MAX, SEGMENT_SIZE_BYTES, SHARD_STAGED_BYTES_MAX,
+    MEMORY_BUDGET_BYTES_MIN, MEMORY_BUDGET_SHARE_DIVISOR, MIB, RECENT_ENTRIES_BYTES_MAX,
+    SEGMENT_SIZE_BYTES, SHARD_STAGED_BYTES_MAX,
 };
 
 use super::Cores;
@@ -24,21 +24,6 @@ use super::Cores;
 const CORES_SHARE_DIVISOR: u64 = 8;
 /// Cores that any memory limit allows.
 const CORES_ALLOWED_MIN: u64 = 2;
-
-/// Returns the memory that `meminfo` (the text of `/proc/meminfo`) and the limits of this process's control groups (texts
-/// of `memory.max` and `memory.high`, from its own group up to the root) allow. Returns `None` if no text has a limit.
-#[must_use]
-pub fn memory_limit<'a>(
-    meminfo: Option<&str>,
-    cgroup_limits: impl IntoIterator<Item = &'a str>,
-) -> Option<u64> {
-    let total = meminfo.and_then(|text| meminfo_bytes(text, "MemTotal:"));
-    // "max" means no limit and is no number.
-    let limits = cgroup_limits
-        .into_iter()
-        .filter_map(|text| text.trim().parse::<u64>().ok());
-    total.into_iter().chain(limits).min()
-}
 
 /// Returns the size in the line of `/proc/meminfo` that begins with `label`.
 #[must_use]
@@ -132,8 +117,8 @@ impl FixedMemory {
 
 impl Cores {
     /// Reduces `all`, which stands for `available` cores, to those that suit the memory limit. Returns the number in use.
-    pub(crate) fn fit(&mut self, available: usize, limit_bytes: Option<u64>) -> usize {
-        let share_bytes = limit_bytes.unwrap_or(u64::MAX) / CORES_SHARE_DIVISOR;
+    pub(crate) fn fit(&mut self, available: usize, limit_bytes: u64) -> usize {
+        let share_bytes = limit_bytes / CORES_SHARE_DIVISOR;
         let allowed = (share_bytes / CORE_FIXED_BYTES).max(CORES_ALLOWED_MIN) as usize;
         match self {
             Cores::Count(count) => *count,
@@ -154,23 +139,15 @@ pub struct MemoryPlan {
     pub budget_bytes: u64,
     /// Set when the limit is too low.
     pub shortage: Option<MemoryShortage>,
+    /// Fixed part, for the plan under another limit.
+    pub fixed: FixedMemory,
 }
 
 impl MemoryPlan {
     /// Budget under `limit_bytes`: `asked_bytes` from the operator, or a safe share of what the fixed part leaves. A quarter
     /// stays free for the allocator's slack and the kernel's page cache.
     #[must_use]
-    pub fn new(
-        limit_bytes: Option<u64>,
-        fixed: FixedMemory,
-        asked_bytes: Option<u64>,
-    ) -> MemoryPlan {
-        let Some(limit_bytes) = limit_bytes else {
-            return MemoryPlan {
-                budget_bytes: asked_bytes.unwrap_or(MEMORY_BUDGET_BYTES_FALLBACK),
-                shortage: None,
-            };
-        };
+    pub fn new(limit_bytes: u64, fixed: FixedMemory, asked_bytes: Option<u64>) -> MemoryPlan {
         let rest = limit_bytes.saturating_sub(fixed.bytes);
         // The budget and its slack are four thirds of the budget.
         let thirds = fixed.files.budget_thirds();
@@ -190,6 +167,7 @@ impl MemoryPlan {
         MemoryPlan {
             budget_bytes,
             shortage: (limit_bytes < shortage.needed_bytes).then_some(shortage),
+            fixed,
         }
     }
 }
@@ -224,28 +202,13 @@ impl fmt::Display for MemoryShortage {
 mod tests {
     use super::*;
 
-    /// Goal: the tightest limit counts, and a text that makes no sense counts for nothing.
-    #[test]
-    fn limits() {
-        let machine = Some("MemTotal:        4096000 kB\nMemFree: 1 kB\n");
-        let check = |meminfo, limits: &[&str], expected| {
-            let found = memory_limit(meminfo, limits.iter().copied());
-            assert_eq!(found, expected, "{meminfo:?} {limits:?}");
-        };
-        check(machine, &[], Some(4_096_000 * KIB));
-        check(machine, &["max\n", "max\n"], Some(4_096_000 * KIB));
-        check(machine, &["max\n", "1073741824\n"], Some(1_024 * MIB));
-        check(None, &["1073741824\n"], Some(1_024 * MIB));
-        check(Some("MemTotal: many kB"), &["x"], None);
-    }
-
     /// Goal: in a container of 512 MiB, what a member needs beside its data and the data together stay below the limit. The
     /// budget once was three quarters of the limit, and the kernel killed the member before it refused a put.
     #[test]
     fn killed_before_it_refuses() {
         let limit = 512 * MIB;
         let fixed = FixedMemory::new(2);
-        let plan = MemoryPlan::new(Some(limit), fixed, None);
+        let plan = MemoryPlan::new(limit, fixed, None);
         assert_eq!(plan.shortage, None);
         let free = limit - fixed.bytes - plan.budget_bytes;
         assert!(free >= plan.budget_bytes / 4, "{plan:?}");
@@ -256,27 +219,25 @@ mod tests {
     #[test]
     fn shortages() {
         let fixed = FixedMemory::new(2);
-        let plan = MemoryPlan::new(Some(128 * MIB), fixed, None);
+        let plan = MemoryPlan::new(128 * MIB, fixed, None);
         assert_eq!(plan.budget_bytes, MEMORY_BUDGET_BYTES_MIN);
         let shortage = plan.shortage.expect("too little");
         let text = shortage.to_string();
         assert!(text.contains("may use 128 MiB"), "{text}");
         assert!(!text.contains("--memory-budget-bytes"), "{text}");
-        let enough = MemoryPlan::new(Some(shortage.needed_bytes), fixed, None);
+        let enough = MemoryPlan::new(shortage.needed_bytes, fixed, None);
         assert_eq!(enough.shortage, None);
 
-        let plan = MemoryPlan::new(Some(1_024 * MIB), fixed, Some(1_000 * MIB));
+        let plan = MemoryPlan::new(1_024 * MIB, fixed, Some(1_000 * MIB));
         assert_eq!(plan.budget_bytes, 1_000 * MIB);
         let text = plan.shortage.expect("too much").to_string();
         assert!(text.contains("lower --memory-budget-bytes"), "{text}");
-        let unknown = MemoryPlan::new(None, fixed, None);
-        assert_eq!(unknown.budget_bytes, MEMORY_BUDGET_BYTES_FALLBACK);
     }
 
     /// Goal: on tmpfs, a full member fits into its limit with its files, and a budget that does not is reported.
     #[test]
     fn files_in_memory() {
-        let limit = Some(2_048 * MIB);
+        let limit = 2_048 * MIB;
         for (log, checkpoints, budget_mib, log_mib) in [
             (false, false, 1_470, 2_048),
             (true, false, 916, 610),
@@ -299,7 +260,7 @@ mod tests {
     /// Goal: a pod of 1 GiB has room for 500 MB and a third more for their overhead, however many CPUs it sees.
     #[test]
     fn large_host_left_no_budget() {
-        let limit = Some(1_024 * MIB);
+        let limit = 1_024 * MIB;
         for (mut cores, available, expected) in [
             (Cores::All, 2, (2, Cores::All)),
             (Cores::All, 128, (6, Cores::Count(6))),
@@ -312,7 +273,7 @@ mod tests {
             assert!(plan.budget_bytes >= 667_000_000, "{plan:?}");
         }
         assert_eq!(Cores::Count(16).fit(128, limit), 16);
-        assert_eq!(Cores::All.fit(128, Some(256 * MIB)), 2);
-        assert_eq!(Cores::All.fit(128, None), 128);
+        assert_eq!(Cores::All.fit(128, 256 * MIB), 2);
+        assert_eq!(Cores::All.fit(128, u64::MAX), 128);
     }
 }

@@ -18,9 +18,9 @@ use std::time::Duration;
 use kontiki_engine::base::limits::SEAL_IDLE;
 use kontiki_engine::base::{CoreId, Instant, ShardId};
 use kontiki_engine::keyspace::steps::Steps;
+use kontiki_engine::shard::Shard;
 use kontiki_engine::shard::event::{Answer, ClientRequest, Effects, EndReason, Event};
 use kontiki_engine::shard::feed::Feed;
-use kontiki_engine::shard::{BulkLimits, Shard};
 use kontiki_engine::wal::{self, SegmentSequence};
 
 use super::active::LogBytes;
@@ -111,8 +111,8 @@ pub struct ShardCore {
     pub scrubbed: Rc<Scrubbed>,
     /// Memory the process has allocated, in bytes.
     pub memory_used_bytes: Box<dyn Fn() -> u64>,
-    /// Memory for the clients of all cores. Their requests and the responses to their writes have parts of it.
-    pub client_bytes_max: u64,
+    /// Gives the shard the limits that depend on the present memory budget.
+    pub apply_budget: Box<dyn Fn(&mut Shard)>,
     /// Open watches of all cores.
     pub demand: Arc<Demand>,
     /// Leaders and term, as the connections of all cores read them.
@@ -193,10 +193,7 @@ impl Turns {
         core.shard.report_to(core.stats.activity.clone());
         core.stats.shard.get_or_init(|| core.shard.id());
         core.shard.set_log_room(core.disk.room_bytes());
-        core.shard.set_bulk_limits(BulkLimits {
-            waiting_bytes_max: core.client_bytes_max,
-            ..BulkLimits::default()
-        });
+        (core.apply_budget)(&mut core.shard);
         let group = Group::new(
             peers,
             core.clock,
@@ -602,6 +599,7 @@ impl Turns {
     fn measure_memory(&mut self, now: Instant) {
         if self.heap.is_due(now) {
             let (used_bytes, shard) = ((self.core.memory_used_bytes)(), &mut self.core.shard);
+            (self.core.apply_budget)(shard);
             let usage = self
                 .heap
                 .measure(used_bytes, shard.keyspace().freed_bytes(), now);

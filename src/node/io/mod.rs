@@ -18,6 +18,7 @@ pub mod executor;
 pub mod fatal;
 pub mod heap;
 pub mod mailbox;
+pub mod memory_budget;
 pub mod meters;
 #[expect(unsafe_code, reason = "copies of a mapping, and the SIGBUS handler")]
 pub mod mmap;

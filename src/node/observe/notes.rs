@@ -74,7 +74,7 @@ impl Notes {
                 user,
                 unlogged,
                 held_bytes = self.budget.total_bytes(),
-                held_bytes_max = self.budget.held_bytes_max,
+                held_bytes_max = self.budget.client_bytes(),
                 "rejected a client request: too many requests. Find the client that reads slowly or sends too much, \
                  or raise --memory-budget-bytes"
             );

@@ -31,8 +31,8 @@ use crate::driver::demand::Demand;
 use crate::io::clock;
 use crate::io::placement;
 use crate::limits::{
-    CORE_DESCRIPTORS, EDGE_CONNECTIONS_DEFAULT, EDGE_CORE_HELD_BYTES_DEFAULT,
-    EDGE_HELD_BUDGET_DIVISOR, EDGE_STREAMS_DEFAULT, GATEWAY_INLINE_BYTES_MAX,
+    CORE_DESCRIPTORS, EDGE_CONNECTIONS_DEFAULT, EDGE_CORE_HELD_BYTES_DEFAULT, EDGE_STREAMS_DEFAULT,
+    GATEWAY_INLINE_BYTES_MAX,
 };
 use crate::rpc::{
     Allowed, AuditLog, Backups, EdgeConfig, Loads, Metrics, MigrationSource, SignedTokens,
@@ -40,7 +40,7 @@ use crate::rpc::{
 use crate::tls::{Connector, TlsError};
 
 /// Bounds the cores of `config` by the memory limit of the process, and returns the budget that they leave.
-pub fn plan_memory(config: &mut Config, limit_bytes: Option<u64>) -> MemoryPlan {
+pub fn plan_memory(config: &mut Config, limit_bytes: u64) -> MemoryPlan {
     let cores = &mut config.placement.cores;
     let core_count = cores.fit(placement::available_count(), limit_bytes);
     let prefix_count = super::prefixes_of(config).texts().len();
@@ -184,8 +184,7 @@ pub(super) fn edge_config(
             asked => asked,
         },
         connections_max: connections_max(descriptors, core_count, prefixes.shard_count()),
-        held_bytes_max: (core_count as u64 * EDGE_CORE_HELD_BYTES_DEFAULT)
-            .min(config.memory_budget_bytes.unwrap_or(u64::MAX) / EDGE_HELD_BUDGET_DIVISOR),
+        held_bytes_max: core_count as u64 * EDGE_CORE_HELD_BYTES_DEFAULT,
         memory: Arc::clone(&metrics.client_memory),
         metrics: Arc::new(metrics),
         audit,
@@ -208,7 +207,7 @@ pub(super) fn edge_config(
         signed_tokens: signed_tokens.map(Arc::new),
         bcrypt_cost: config.auth.bcrypt_cost,
         watch_notify_interval: config.watch_notify_interval,
-        backups: Backups::new(checkpoints, prefixes.texts(), config.memory_budget_bytes),
+        backups: Backups::new(checkpoints, prefixes.texts()),
         prefixes: prefixes.clone(),
         migration_source: None,
     }

@@ -10,14 +10,14 @@ use kontiki_engine::base::limits::{
     PEER_HANDSHAKES_MAX, SEGMENT_SIZE_BYTES,
 };
 use kontiki_engine::shard::event::{ClientRequest, Member};
-use kontiki_engine::shard::{Settings, Shard};
+use kontiki_engine::shard::{BulkLimits, Settings, Shard};
 use kontiki_engine::wal::{Geometry, LogIdentity};
 use tracing::{Instrument, Span};
 
 use super::member::{Failure, Shared};
 use super::peers::{self, PeerPort};
 use super::{ServerError, repair, settings};
-use crate::config::Config;
+use crate::config::{Config, FilesInMemory};
 use crate::datadir::checkpoint::CheckpointThread;
 use crate::datadir::directory::DataDirectory;
 use crate::datadir::diverged;
@@ -35,6 +35,7 @@ use crate::driver::scrub::{self, Scrubbed};
 use crate::io::executor::{Queue, Task, sleep, spawn_local, timeout};
 use crate::io::heap;
 use crate::io::mailbox::{Receiver, Sender, mailbox};
+use crate::io::memory_budget;
 use crate::io::placement::Core;
 
 /// Time between two measurements of the heap during a recovery.
@@ -49,6 +50,8 @@ pub(super) struct OpenShard {
     pub(super) paths: ShardPaths,
     pub(super) port: PeerPort,
     requests: Receiver<Vec<ClientRequest>>,
+    /// `--checkpoint-log-bytes`.
+    asked_log_bytes: u64,
 }
 
 /// Way from the tasks of a core to a shard.
@@ -105,6 +108,7 @@ pub(super) fn open(
                 paths,
                 port,
                 requests,
+                asked_log_bytes: config.placement.checkpoint_log_bytes,
             },
             sender,
         ))
@@ -165,7 +169,9 @@ async fn recover_shard(
         paths,
         port,
         requests,
+        asked_log_bytes,
     } = shard;
+    let apply_budget = budget_applier(&settings, asked_log_bytes, shared.edge.held_bytes_max);
     let log_identity = LogIdentity {
         cluster: shared.identity.cluster,
         member: shared.identity.member,
@@ -296,8 +302,32 @@ async fn recover_shard(
         }),
         leaders: Arc::clone(&shared.edge.leaders),
         milestones: Arc::clone(&shared.edge.milestones),
-        client_bytes_max: shared.edge.held_bytes_max,
+        apply_budget,
         demand: Arc::clone(&shared.edge.demand),
     };
     Ok(Turns::new(shard_core, peers))
+}
+
+/// Returns [`ShardCore::apply_budget`].
+fn budget_applier(
+    settings: &Settings,
+    asked_log_bytes: u64,
+    client_bytes_max: u64,
+) -> Box<dyn Fn(&mut Shard)> {
+    let shard_count = settings.prefixes.shard_count() as u64;
+    let files = FilesInMemory {
+        log: settings.checkpoints.is_log_in_memory,
+        ..FilesInMemory::default()
+    };
+    Box::new(move |shard| {
+        let bytes = memory_budget::bytes();
+        shard.set_memory_budget(
+            bytes,
+            files.log_bytes_max(asked_log_bytes, bytes / shard_count),
+        );
+        shard.set_bulk_limits(BulkLimits {
+            waiting_bytes_max: memory_budget::client_bytes(client_bytes_max),
+            ..BulkLimits::default()
+        });
+    })
 }

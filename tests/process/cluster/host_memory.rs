@@ -12,7 +12,7 @@ use kontiki_harness::client::block_on;
 use kontiki_harness::messages::*;
 use kontiki_harness::sandbox::refuse_argument;
 
-use super::group::{Group, get, program, put, wait_for, wait_for_text};
+use super::group::{Group, eventually, get, program, put, wait_for, wait_for_text};
 use super::readers::memory;
 
 const MIB: usize = 1 << 20;
@@ -186,6 +186,48 @@ fn commit_limit_is_respected_and_named() {
     let report = String::from_utf8(output.expect("it runs").stdout).expect("text");
     let warning = "WARN  overcommit     vm.overcommit_memory=2";
     assert!(report.contains(warning), "{report}");
+}
+
+/// Goal: the default budget follows a container's limit up and down, and decides on writes. An explicit budget stays.
+#[test]
+#[ignore = "needs root; tools/test root runs it"]
+fn budget_ignored_a_resized_container() {
+    const BUDGET: &str = "kontiki_memory_budget_bytes";
+    let files = tempfile::tempdir().expect("a directory");
+    std::fs::create_dir(files.path().join("memory")).expect("created");
+    let resize = |mib: usize| {
+        for name in ["memory.max", "memory/memory.limit_in_bytes"] {
+            let new = files.path().join("new");
+            std::fs::write(&new, (mib * MIB).to_string()).expect("written");
+            std::fs::rename(new, files.path().join(name)).expect("renamed");
+        }
+    };
+    let script = format!(
+        r#"mount --bind '{}' /sys/fs/cgroup; exec "$0" "$@""#,
+        files.path().display()
+    );
+    let launcher = [&WITHOUT_OVERCOMMIT[..5], &[&script]];
+    resize(160);
+    let explicit = start(&launcher, &["--memory-budget-bytes=300000000"]);
+    let group = start(&launcher, &[]);
+    let small = group.metric(0, BUDGET);
+    let value = "v".repeat(MIB);
+    let write = || block_on(async { put(&group.client(0).await, "key", &value).await });
+    let check_full = |error: String| assert!(error.contains("space exceeded"), "{error}");
+    let error = (0..100).find_map(|_| write().err()).expect("a full member");
+    check_full(error.to_string());
+
+    resize(1_024);
+    eventually(|| group.metric(0, BUDGET) > (600 * MIB) as f64);
+    group.ctl(0, "alarm disarm").expect("no alarm");
+    for _ in 0..20 {
+        write().expect("room");
+    }
+
+    resize(160);
+    eventually(|| group.metric(0, BUDGET) == small);
+    check_full(write().expect_err("no room").to_string());
+    assert_eq!(explicit.metric(0, BUDGET), 3e8);
 }
 
 /// Goal: `CAP_IPC_LOCK` suffices to lock the data. Neither unused nor freed memory is resident.

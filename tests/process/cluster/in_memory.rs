@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use kontiki::base::limits::{MIB, SEGMENT_SIZE_BYTES};
-use kontiki::config::memory_limit;
+use kontiki::config::meminfo_bytes;
 use kontiki::runtime::disk::directory::files_in;
 use kontiki_harness::client::block_on;
 
@@ -62,7 +62,7 @@ fn the_log_stays_short() {
         }
     });
     let meminfo = std::fs::read_to_string("/proc/meminfo").expect("read");
-    let total = memory_limit(Some(&meminfo), []).expect("a total");
+    let total = meminfo_bytes(&meminfo, "MemTotal:").expect("a total");
     assert!(group.metric(0, "kontiki_memory_budget_bytes") < total as f64 / 4.0);
     group.kill(0);
     group.start_missing();

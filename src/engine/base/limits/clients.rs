@@ -25,8 +25,6 @@ pub const CORE_FIXED_BYTES: u64 = 20 * MIB;
 pub const MEMORY_BUDGET_BYTES_MIN: u64 = 64 * MIB;
 /// One part in this many of the available memory stays outside the default memory budget.
 pub const MEMORY_BUDGET_SHARE_DIVISOR: u64 = 4;
-/// The memory budget when neither the machine's nor the container's memory is known.
-pub const MEMORY_BUDGET_BYTES_FALLBACK: u64 = 512 * MIB;
 
 // The JSON gateway.
 

@@ -96,7 +96,7 @@ impl ToSend {
 
 /// Checkpoints of a shard.
 pub(crate) struct Checkpoints {
-    limits: CheckpointLimits,
+    pub(super) limits: CheckpointLimits,
     /// The newest that is durable.
     last: Option<CheckpointSummary>,
     /// End of the log when it began.

@@ -66,6 +66,13 @@ impl Memory {
 }
 
 impl Shard {
+    /// Changes the memory budget, and the limits of checkpoints that depend on it.
+    pub fn set_memory_budget(&mut self, budget_bytes: u64, log_bytes_max: u64) {
+        self.settings.memory_budget_bytes = budget_bytes;
+        let limits = &mut self.storage.checkpoints.limits;
+        (limits.states_bytes_max, limits.log_bytes_max) = (budget_bytes, log_bytes_max);
+    }
+
     /// Returns the memory that counts towards the budget. It includes room for deleting all keys: that is the way out
     /// of a full member.
     pub(in crate::shard) fn memory_used_bytes(&self) -> u64 {

@@ -33,6 +33,7 @@ use crate::datadir::partial::require_whole;
 use crate::io::background::spawn_background;
 use crate::io::heap;
 use crate::io::mailbox::{Receiver, Sender, mailbox};
+use crate::io::memory_budget;
 use crate::limits::EDGE_HELD_STEP_BYTES;
 
 /// Memory for the messages of one call.
@@ -51,7 +52,6 @@ const SORT_BUDGET_DIVISOR: u64 = 4;
 pub struct Backups {
     directories: Vec<PathBuf>,
     prefixes: Arc<[String]>,
-    memory_budget_bytes: Option<u64>,
     running: Arc<AtomicUsize>,
     pub(super) hashes: Arc<KnownHashes>,
 }
@@ -89,15 +89,10 @@ impl Drop for Running {
 impl Backups {
     /// Backups of the checkpoints in `directories`, by shard.
     #[must_use]
-    pub fn new(
-        directories: Vec<PathBuf>,
-        prefixes: &[String],
-        memory_budget_bytes: Option<u64>,
-    ) -> Backups {
+    pub fn new(directories: Vec<PathBuf>, prefixes: &[String]) -> Backups {
         Backups {
             directories,
             prefixes: prefixes.into(),
-            memory_budget_bytes,
             running: Arc::default(),
             hashes: Arc::default(),
         }
@@ -115,8 +110,7 @@ impl Backups {
 
     /// Returns the memory in which one call sorts versions.
     pub(super) fn sort_bytes_max(&self) -> u64 {
-        let bytes =
-            self.memory_budget_bytes.unwrap_or(u64::MAX) / SORT_BUDGET_DIVISOR / BACKUPS_MAX as u64;
+        let bytes = memory_budget::bytes() / SORT_BUDGET_DIVISOR / BACKUPS_MAX as u64;
         bytes.max(BACKUP_SORT_BYTES_MIN)
     }
 

@@ -639,7 +639,7 @@ fn timeouts_adapt_by_default() {
 #[test]
 fn budget_follows_cores_in_use() {
     for (flag, budget_mib) in [("--cores=1", 717), ("--cores=2", 702)] {
-        let plan = kontiki_node::server::plan_memory(&mut run(flag), Some(1 << 30));
+        let plan = kontiki_node::server::plan_memory(&mut run(flag), 1 << 30);
         assert_eq!(plan.budget_bytes >> 20, budget_mib, "{flag}");
     }
 }
