@@ -23,6 +23,8 @@ use kontiki_node::datadir::directory::permission;
 use kontiki_node::io::retransmission;
 use machine::Machine;
 
+use crate::terminal::Interrupt;
+use crate::terminal::failure::Failure;
 use crate::terminal::output::say;
 
 /// Longest measurement.
@@ -50,6 +52,8 @@ pub(crate) enum Error {
     Directory(PathBuf, io::Error),
     #[error("this host does not pass: {}", .0.join(", "))]
     Unfit(Vec<&'static str>),
+    #[error(transparent)]
+    Signal(#[from] Failure),
 }
 
 pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
@@ -80,7 +84,14 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
             say!("{finding}");
             findings.push(finding);
         };
-        sync::check(&directory, Duration::from_secs(arguments.seconds), show).map_err(unusable)?;
+        // A measurement removes its files before the command exits.
+        let interrupt = Interrupt::catch()?;
+        let duration = Duration::from_secs(arguments.seconds);
+        let measured = sync::check(&directory, duration, &interrupt, show);
+        if interrupt.is_raised() {
+            return Err(Failure::error("a signal has interrupted the measurement").into());
+        }
+        measured.map_err(unusable)?;
     }
     let failed: Vec<_> = findings
         .iter()

@@ -13,6 +13,7 @@ use kontiki_node::datadir::segments::trial_segment;
 use kontiki_node::io::clock::Clock;
 
 use super::finding::Finding;
+use crate::terminal::Interrupt;
 
 /// Approximate size of a put of 256 bytes in the log.
 const RECORD_SIZE_BYTES: usize = 320;
@@ -36,16 +37,17 @@ pub(super) type Measured = (WriteMode, Histogram<u64>);
 pub(super) fn check(
     directory: &Path,
     duration: Duration,
+    interrupt: &Interrupt,
     mut show: impl FnMut(Finding),
 ) -> io::Result<()> {
     let default = WriteMode::best_for(directory);
     let mut modes = WriteMode::ALL;
     modes.sort_by_key(|mode| *mode != default);
-    let lone = measure(directory, &modes, 1, duration)?;
+    let lone = measure(directory, &modes, 1, duration, interrupt)?;
     show(judge(1, &lone[0].1));
     show(judge(
         64,
-        &measure(directory, &[default], 64, duration)?[0].1,
+        &measure(directory, &[default], 64, duration, interrupt)?[0].1,
     ));
     show(compare(&lone));
     Ok(())
@@ -57,6 +59,7 @@ pub(super) fn measure(
     modes: &[WriteMode],
     writer_count: usize,
     duration: Duration,
+    interrupt: &Interrupt,
 ) -> io::Result<Vec<Measured>> {
     let mut commit = vec![0; (writer_count * RECORD_SIZE_BYTES).next_multiple_of(PAGE_SIZE_BYTES)];
     let mut trials = Vec::new();
@@ -73,11 +76,14 @@ pub(super) fn measure(
     loop {
         for (file, _, latencies) in &mut trials {
             for _ in 0..TURN_COMMITS {
+                if interrupt.is_raised() {
+                    return Err(io::ErrorKind::Interrupted.into());
+                }
                 let place = latencies.len() % (FILE_SIZE_BYTES / commit.len()) as u64;
                 // Some disks compress or deduplicate.
                 fastrand::fill(&mut commit);
                 let start = clock.now();
-                file.try_commit(place * commit.len() as u64, &commit)?;
+                file.log.try_commit(place * commit.len() as u64, &commit)?;
                 latencies.saturating_record(clock.now().since(start).as_nanos() as u64);
                 if start >= end {
                     break;
@@ -87,11 +93,17 @@ pub(super) fn measure(
         if clock.now() >= end {
             let supported = trials
                 .into_iter()
-                .filter(|(file, mode, _)| file.mode_in_use() == *mode);
+                .filter(|(file, mode, _)| file.log.mode_in_use() == *mode);
             let found = Vec::from_iter(supported.map(|(_, mode, latencies)| (mode, latencies)));
             // A member would write such a log too.
             return match found.is_empty() {
-                true => measure(directory, &[WriteMode::Written], writer_count, duration),
+                true => measure(
+                    directory,
+                    &[WriteMode::Written],
+                    writer_count,
+                    duration,
+                    interrupt,
+                ),
                 false => Ok(found),
             };
         }

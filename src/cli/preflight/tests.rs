@@ -164,8 +164,15 @@ fn refused_fix_fails() {
 #[test]
 fn syncs_are_measured() {
     let directory = TempDir::new().unwrap();
-    let mut measured =
-        sync::measure(directory.path(), &WriteMode::ALL, 64, Duration::ZERO).unwrap();
+    let never = crate::terminal::Interrupt::default();
+    let mut measured = sync::measure(
+        directory.path(),
+        &WriteMode::ALL,
+        64,
+        Duration::ZERO,
+        &never,
+    )
+    .unwrap();
     let (mode, mut latencies) = measured.remove(1);
     assert_eq!(mode, WriteMode::Written);
     assert_eq!(latencies.len(), 1);

@@ -20,6 +20,7 @@ const INPUT_BYTES_MAX: u64 = 1 << 30;
 const EXIT_BROKEN_PIPE: u8 = 141;
 
 /// Record of SIGINT and SIGTERM, for commands that clean up before they end.
+#[derive(Default)]
 pub(crate) struct Interrupt(Arc<AtomicBool>);
 
 impl Interrupt {

@@ -309,21 +309,38 @@ impl Worker {
     }
 }
 
-/// Returns a segment for measurements in `directory`. Its file has no name, so an interrupted command leaves nothing.
+/// Segment for measurements. Its file is removed on drop, and no earlier: btrfs and ZFS do not sync a deleted file.
+pub struct TrialSegment {
+    pub log: LogFile,
+    _name: TrialName,
+}
+
+struct TrialName(PathBuf);
+
+impl Drop for TrialName {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_file(&self.0);
+    }
+}
+
+/// Returns a segment for measurements in `directory`.
 ///
 /// # Errors
 /// The file cannot be created or filled.
-pub fn trial_segment(directory: &Path, size_bytes: u64, mode: WriteMode) -> io::Result<LogFile> {
+pub fn trial_segment(
+    directory: &Path,
+    size_bytes: u64,
+    mode: WriteMode,
+) -> io::Result<TrialSegment> {
     let path = directory.join(format!(".kontiki-preflight-{:x}", random_u64()?));
     let file = private::create_new(&path)?;
+    let name = TrialName(path);
     bulk::disable_copy_on_write(&file);
-    let log = file
-        .set_len(size_bytes)
-        .and_then(|()| Ok(LogFile::try_open(&path, mode)?));
-    std::fs::remove_file(path)?;
+    file.set_len(size_bytes)?;
+    let log = LogFile::try_open(&name.0, mode)?;
     write_zeros(&file, size_bytes, mode)?;
     file.sync_all()?;
-    log
+    Ok(TrialSegment { log, _name: name })
 }
 
 /// Drops what an earlier run or a backup has left in the page cache. That may be in large units, and a small commit to

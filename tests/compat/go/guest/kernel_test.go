@@ -6,6 +6,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -26,6 +28,7 @@ func TestKernels(t *testing.T) {
 			g.peerAddress = []string{"127.0.0.1", "::1"}[number]
 			g.run(t, "mkdir /data; mount -t "+fileSystem+" /dev/nvme0n1 /data")
 			t.Run("preflight", func(t *testing.T) { advisesRetransmission(t, g, hasSysctl) })
+			t.Run("btrfs", func(t *testing.T) { timesRealFlushes(t, g, r) })
 
 			// The second cluster starts on the data of the first, after kill -9.
 			var written ledger
@@ -200,4 +203,33 @@ func advisesRetransmission(t *testing.T, g *guest, hasSysctl bool) {
 	if strings.Contains(out, "sysctl -w net.ipv4.tcp_rto_min_us=20000") != hasSysctl {
 		t.Fatalf("the advice does not suit the kernel:\n%s", out)
 	}
+}
+
+// timesRealFlushes: each sync that preflight times reaches the disk, although btrfs does not sync a deleted file. Preflight
+// leaves no file, also when it is interrupted.
+func timesRealFlushes(t *testing.T, g *guest, r *rack) {
+	const isEmpty = `[ -z "$(ls -A /btrfs)" ]`
+	g.run(t, "mkfs.btrfs -q -K /dev/vda; mkdir /btrfs; mount -t btrfs /dev/vda /btrfs")
+	defer r.wipe()
+	defer g.run(t, "umount /btrfs")
+	var flushCount atomic.Int64
+	setHook := func(hook func(*disk)) {
+		r.Lock()
+		defer r.Unlock()
+		r.beforeFlush = hook
+	}
+	setHook(func(*disk) { flushCount.Add(1) })
+	defer setHook(nil)
+	out, syncCount := g.run(t, "kontiki preflight --data-dir /btrfs --seconds 2; "+isEmpty), int64(0)
+	for _, match := range regexp.MustCompile(`of (\d+) syncs`).FindAllStringSubmatch(out, -1) {
+		syncCount += member.Must(strconv.ParseInt(match[1], 10, 64))
+	}
+	t.Logf("%d timed syncs, %d flushes", syncCount, flushCount.Load())
+	if syncCount == 0 || flushCount.Load() < syncCount {
+		t.Fatalf("some syncs have not reached the disk:\n%s", out)
+	}
+	g.run(t, `kontiki preflight --data-dir /btrfs --seconds 3600 &
+		while `+isEmpty+`; do sleep 0.1; done
+		kill $!; if wait $!; then exit 1; fi
+		`+isEmpty)
 }
