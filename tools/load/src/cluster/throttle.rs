@@ -137,14 +137,16 @@ impl SyncThrottle {
     /// Measures a sync on a new thread, which leaves the group at its end.
     fn measure(&self, data_dir: &Path) -> io::Result<Duration> {
         let tasks = self.group.join("tasks");
-        let file = tempfile::tempfile_in(data_dir)?;
+        // btrfs and ZFS do not sync a file without a name.
+        let named = tempfile::NamedTempFile::new_in(data_dir)?;
+        let file = named.as_file();
         file.write_all_at(&[1; PAGE_BYTES * (MEASURED_SYNCS + 1)], 0)?;
         file.sync_all()?;
         std::thread::scope(|scope| {
             let measured = scope.spawn(|| {
                 let own = rustix::thread::gettid().as_raw_nonzero();
                 fs::write(&tasks, own.to_string())?;
-                measure_syncs(&file)
+                measure_syncs(file)
             });
             measured.join().expect("measuring does not panic")
         })

@@ -65,14 +65,16 @@ impl Samples {
 }
 
 fn syncs(directory: &Path, bytes: usize) -> io::Result<Latency> {
-    let mut file = tempfile::tempfile_in(directory)?;
+    // btrfs and ZFS do not sync a file without a name.
+    let named = tempfile::NamedTempFile::new_in(directory)?;
+    let mut file = named.as_file();
     let bytes = bytes.min(FILE_BYTES);
     file.write_all(&vec![0; FILE_BYTES])?;
     file.sync_all()?;
     let content = vec![0xa5; bytes];
     let mut offset = 0;
     measure(|| {
-        append(&file, &content, offset)?;
+        append(file, &content, offset)?;
         offset += bytes as u64;
         if offset + bytes as u64 > FILE_BYTES as u64 {
             offset = 0;
