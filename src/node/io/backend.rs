@@ -11,6 +11,7 @@ use io_uring::{Probe, opcode};
 use rustix::process::{Resource, getrlimit};
 
 use super::reactor::Ring;
+use super::scheduler::probe_glommio;
 
 /// Locked memory below which the executor's library refuses to start, although newer kernels need none.
 const MEMLOCK_BYTES_MIN: u64 = 512 << 10;
@@ -159,7 +160,9 @@ pub fn probe() -> Result<(), RingRefused> {
         Some(limit_bytes) if limit_bytes < MEMLOCK_BYTES_MIN => {
             Err(RingRefused::LockedMemory { limit_bytes })
         }
-        _ => Ok(()),
+        _ => probe_glommio()
+            .map_err(io::Error::from_raw_os_error)
+            .map_err(failed("io_uring_setup")),
     }
 }
 

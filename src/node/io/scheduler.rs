@@ -17,8 +17,8 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::pin::pin;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
+use std::sync::{Arc, Once, OnceLock};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
@@ -237,6 +237,42 @@ async fn park(slot: &Cell<Option<Waker>>) {
         Poll::Pending
     })
     .await;
+}
+
+/// Makes glommio run its probe of io_uring, which it does once for the process. Returns the kernel's error number if the
+/// probe gets no ring. glommio must not be used then.
+///
+/// glommio panics in that case, and a panic ends the process when its hook returns. So the probe has its own thread, which
+/// the hook parks for ever. That blocks any later change of the hook.
+pub(super) fn probe_glommio() -> Result<(), i32> {
+    const THREAD: &str = "ring-probe";
+    /// More entries than any kernel allows, so that no ring is created after the probe.
+    const INVALID_DEPTH: usize = 1 << 16;
+    static OUTCOME: OnceLock<Result<(), i32>> = OnceLock::new();
+    static STARTED: Once = Once::new();
+    let fail = |error: io::Error| OUTCOME.get_or_init(|| Err(error.raw_os_error().unwrap_or(0)));
+    STARTED.call_once(|| {
+        let previous = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |info| {
+            let error = io::Error::last_os_error();
+            if std::thread::current().name() != Some(THREAD) {
+                return previous(info);
+            }
+            fail(error);
+            loop {
+                std::thread::park();
+            }
+        }));
+        let probe = || {
+            let builder = LocalExecutorBuilder::new(Placement::Unbound).io_memory(IO_MEMORY_BYTES);
+            drop(builder.ring_depth(INVALID_DEPTH).make());
+            OUTCOME.get_or_init(|| Ok(()));
+        };
+        if let Err(error) = std::thread::Builder::new().name(THREAD.into()).spawn(probe) {
+            fail(error);
+        }
+    });
+    *OUTCOME.wait()
 }
 
 /// Executor of the calling thread, before it runs.

@@ -3,7 +3,7 @@
 use kontiki::runtime::backend::Backend;
 use kontiki::runtime::disk::log::WriteMode;
 use kontiki_harness::client::block_on;
-use kontiki_harness::sandbox::refuse;
+use kontiki_harness::sandbox::{refuse, refuse_argument};
 use rustix::process::Signal;
 
 use crate::cluster::group::{Group, TIME_MAX, get, put};
@@ -12,9 +12,12 @@ use crate::cluster::group::{Group, TIME_MAX, get, put};
 /// does not start. Old kernels and container profiles also refuse `epoll_pwait2`.
 #[test]
 fn ring_is_refused() {
-    let check = |call, errno| {
-        refuse(call, errno).expect("a filter");
-        refuse(libc::SYS_epoll_pwait2, errno).expect("a filter");
+    let check = |call, entry_count: Option<u64>, errno| {
+        match entry_count {
+            Some(count) => refuse_argument(call, (0, count), errno),
+            None => refuse(call, errno).and_then(|()| refuse(libc::SYS_epoll_pwait2, errno)),
+        }
+        .expect("a filter");
         let mut group = Group::prepare("refused", 1, &[]);
         group.start_missing();
         block_on(async { put(&group.client(0).await, "key", "value").await }).expect("a put");
@@ -39,15 +42,17 @@ fn ring_is_refused() {
             "{said}"
         );
     };
-    for (call, errno) in [
-        (libc::SYS_io_uring_setup, libc::EPERM),
-        (libc::SYS_io_uring_setup, libc::ENOSYS),
-        (libc::SYS_io_uring_setup, libc::EINVAL),
-        (libc::SYS_io_uring_register, libc::EPERM),
-        (libc::SYS_io_uring_enter, libc::EPERM),
+    for (call, entry_count, errno) in [
+        (libc::SYS_io_uring_setup, None, libc::EPERM),
+        (libc::SYS_io_uring_setup, None, libc::ENOSYS),
+        (libc::SYS_io_uring_setup, None, libc::EINVAL),
+        (libc::SYS_io_uring_register, None, libc::EPERM),
+        (libc::SYS_io_uring_enter, None, libc::EPERM),
+        // Only the ring of glommio's probe, as when the user's locked memory runs out just then.
+        (libc::SYS_io_uring_setup, Some(2), libc::ENOMEM),
     ] {
         // A filter stays with its thread.
-        let thread = std::thread::spawn(move || check(call, errno));
+        let thread = std::thread::spawn(move || check(call, entry_count, errno));
         thread.join().expect("the case passes");
     }
 }
