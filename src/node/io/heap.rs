@@ -20,6 +20,8 @@ use tikv_jemalloc_ctl::{Access, AsName, stats, thread};
 use super::background::spawn_background;
 use super::clock::Clock;
 
+/// Largest huge page that the limits below and the slack of the memory budget have room for.
+const HUGE_PAGE_BYTES_MAX: u64 = 2 * MIB;
 /// Allocated memory from which new memory has huge pages. The kernel converts the older pages over time.
 const HUGE_PAGES_FROM_BYTES: u64 = 96 * MIB;
 /// Resident memory unknown to the allocator above which huge pages are off: this part of the allocated memory, or the
@@ -43,6 +45,12 @@ struct HugePages {
 }
 
 impl HugePages {
+    /// Returns `None` on a kernel whose huge pages are too large, such as 512 MiB with pages of 64 KiB.
+    fn for_page_size(page_bytes: u64) -> Option<HugePages> {
+        // A huge page replaces a page table, whose entries have 8 bytes.
+        (page_bytes / 8 * page_bytes <= HUGE_PAGE_BYTES_MAX).then(HugePages::default)
+    }
+
     fn adjust(&mut self, allocated_bytes: u64, now: Instant) {
         let is_due = match self.checked_at {
             Some(at) => now.since(at) >= UNKNOWN_INTERVAL,
@@ -60,13 +68,14 @@ impl HugePages {
     }
 }
 
-/// Turns huge pages off until [`allocated_bytes`] finds a large heap. They stay off if the parent process chose so.
+/// Turns huge pages off until [`allocated_bytes`] finds a large heap. They stay off if the parent process chose so, or
+/// if they are too large.
 pub fn begin_small() {
     if transparent_huge_pages_are_disabled() == Ok(false)
         && disable_transparent_huge_pages(true).is_ok()
         && let Ok(mut pages) = HUGE_PAGES.lock()
     {
-        *pages = Some(HugePages::default());
+        *pages = HugePages::for_page_size(rustix::param::page_size() as u64);
     }
 }
 
@@ -235,5 +244,17 @@ impl Arena {
     pub(crate) fn enter(self) {
         // Ignores errors: the thread then keeps its own arena.
         let _ = self.0.map(|number| Self::OF_THREAD.name().write(number));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: huge pages of 32 MiB or 512 MiB, as on some ARM kernels, are never turned on.
+    #[test]
+    fn large_huge_pages_stay_off() {
+        let may_turn_on = [4, 16, 64].map(|kib| HugePages::for_page_size(kib * KIB).is_some());
+        assert_eq!(may_turn_on, [true, false, false]);
     }
 }
