@@ -27,17 +27,6 @@ pub(super) fn parse(file: &ConfigFile<'_>, report: &mut Report) -> Vec<(&'static
             return Vec::new();
         }
     };
-    let is_empty = match &content {
-        Content::Map(entries) => entries.is_empty(),
-        Content::Null => true,
-        Content::Scalar(_) | Content::List(_) => false,
-    };
-    if is_empty {
-        report.notices.push(Notice::warning(
-            "the configuration file sets nothing: all options have their defaults",
-            &[("path", file.path)],
-        ));
-    }
     let mut reader = Reader {
         path: file.path,
         report,
@@ -50,6 +39,11 @@ pub(super) fn parse(file: &ConfigFile<'_>, report: &mut Report) -> Vec<(&'static
             let reason = "it is not a list of lines such as \"name: value\"".to_owned();
             reader.report.errors.push(malformed(reason));
         }
+    }
+    if reader.given.is_empty() && reader.report.errors.is_empty() {
+        let reason = "it sets no option of a member, which would start on the default data directory. Restore the \
+                      file, or start without it";
+        reader.report.errors.push(malformed(reason.to_owned()));
     }
     reader.given
 }
@@ -247,7 +241,10 @@ mod tests {
             "peer-transport-security:\n  cert-file: c\n",
             &["peer-cert-file=c"],
         );
-        check("wal-dir:\nname: null\ndata-dir: ''\nsocket-options:\n", &[]);
+        check(
+            "wal-dir:\nname: null\ndata-dir: ''\nsocket-options:\ncors: a",
+            &["cors=a"],
+        );
         check("initial-cluster-token: ''", &["initial-cluster-token="]);
     }
 
@@ -284,13 +281,11 @@ mod tests {
         assert_eq!(report.notices[0].fields, fields);
     }
 
-    /// Goal: a file that a failed export left empty started a member with defaults, in silence.
+    /// Goal: an empty file, or that of another program, starts no member with the default directory and without TLS.
     #[test]
-    fn an_empty_file_is_told() {
-        for text in ["", "# only a remark\n", "{}"] {
-            let (given, report) = read(text.as_bytes());
-            assert!(given.is_empty() && report.errors.is_empty(), "{text}");
-            assert_eq!(report.notices.len(), 1, "{text}");
+    fn an_empty_file_is_rejected() {
+        for text in ["", "# only a remark\n", "{}", "name:", "kind: Pod"] {
+            check_refused(text, "it sets no option");
         }
     }
 
@@ -306,8 +301,8 @@ mod tests {
     /// Goal: a key that does not exist is told with its line.
     #[test]
     fn unknown_keys_are_told() {
-        let (given, report) = read(b"nmae: a\nsocket-options: {x: 1}\nversion: true\n");
-        assert!(given.is_empty() && report.errors.is_empty());
+        let (given, report) = read(b"nmae: a\nsocket-options: {x: 1}\nversion: true\ncors: a");
+        assert!(given == ["cors=a"] && report.errors.is_empty());
         let told: Vec<_> = report.notices.iter().map(|notice| &notice.fields).collect();
         let expected = [("nmae", "1"), ("socket-options.x", "2"), ("version", "3")];
         let field =
