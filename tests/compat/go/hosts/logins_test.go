@@ -36,14 +36,15 @@ func TestOneLogin(t *testing.T) {
 	}
 }
 
-// TestJumpHost: a survey reaches 16 hosts behind an sshd with the default MaxStartups. All of them are the jump host itself.
+// TestJumpHost: a survey reaches 16 hosts behind an sshd that takes ten logins at a time. All are the jump host itself.
 func TestJumpHost(t *testing.T) {
 	h := bootHosts(t, 1)[0]
-	// The hosts have an sshd of their own.
-	h.run("systemd-run /usr/sbin/sshd -D -p 2222 -oMaxStartups=100")
+	// Each login is slow, as over a long link. By default, sshd drops only some of those beyond ten.
+	h.run(`systemd-run /usr/sbin/sshd -D -p 2222 -oMaxStartups=10 -oAuthorizedKeysFile=none -oAuthorizedKeysCommandUser=root \
+		-o 'AuthorizedKeysCommand=/bin/sh -c "sleep 1; cat /etc/ssh/authorized"'`)
 	h.await("ss -Hltn | grep :2222")
 	config := t.TempDir() + "/config"
-	write(config, run(t, "cat", h.sshConfig)+"\nHost 10.0.1.*\nHostName 127.0.0.1\nPort 2222\nProxyJump "+h.address+"\n")
+	write(config, run(t, "cat", h.sshConfig)+"\nHost 10.0.1.*\nHostName 127.0.0.1\nProxyJump "+h.address+":2222\n")
 	var hosts []*host
 	for number := range 16 {
 		behind := *h
