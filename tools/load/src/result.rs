@@ -426,6 +426,11 @@ impl RunResult {
         self.partial.is_none() && self.errors() == 0
     }
 
+    /// Returns whether no operation has succeeded or failed.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.count() == 0 && self.errors() == 0
+    }
+
     /// Returns operation, code and count of all errors.
     pub fn each_error(&self) -> impl Iterator<Item = (&str, &str, &ErrorCount)> {
         self.operations.iter().flat_map(|done| {

@@ -70,7 +70,7 @@ impl Prepared<'_> {
         for member in &self.survey.up {
             let (name, page) = (&member.name, self.load.access.metrics(&member.endpoint));
             let bytes_max = page.as_ref().and_then(allowance::bytes_max).ok_or_else(|| {
-                format!("cannot read the free quota in the metrics of {name}; use `kontiki-load put`, whose writes you limit yourself")
+                format!("cannot read the free quota in the metrics of {name}; use `kontiki-load put`, which may fill most of it")
             })?;
             self.bytes_max = self.bytes_max.min(bytes_max);
             let doubt = match page.as_ref().and_then(allowance::compacts_by_revision) {

@@ -585,7 +585,7 @@ impl Coordinator<'_> {
             let silent = end_ns.saturating_sub(last_ns.max(window.from_ns)) as f64 / 1e9;
             result.end_early(format!("no operation succeeded in the last {silent:.1} s"));
         }
-        if result.count() == 0 && result.errors() == 0 {
+        if result.is_empty() {
             result.end_early("no operation was measured; raise --duration or --rate");
         }
         for parts in endings.clone().filter_map(|ending| ending.parts.as_ref()) {

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::{Cluster, ClusterOptions, SyncThrottle};
 use crate::experiment::{Experiment, Found, Setup, check_stop};
-use crate::flags::{Failure, check_rate, duration, within};
+use crate::flags::{Failure, at_least, check_rate, duration, within};
 use crate::measure::rss_bytes;
 use crate::output::note;
 use crate::progress::Progress;
@@ -248,6 +248,7 @@ impl Experiment for Spec {
         within("--rounds", self.rounds, 1..=ROUNDS_MAX)?;
         within("--in-flight", self.in_flight.unwrap_or(1), 1..=10_000)?;
         within("--value-size", self.setup.value_size, 16..=1 << 20)?;
+        at_least("--duration", self.duration, Duration::from_micros(1))?;
         check_rate(self.rate)?;
         let mut options = self.setup.cluster()?;
         options.proxied = true;
@@ -340,6 +341,9 @@ impl Spec {
         let rss_before = rss_bytes(leader_pid);
         let result = run(&self.load(cluster, leader, round), stop)?;
         check_stop(stop)?;
+        if let Some(why) = result.partial.as_deref().filter(|_| result.is_empty()) {
+            return Err(why.into());
+        }
         let rss_after = rss_bytes(leader_pid);
         let healing = Instant::now();
         if let Some(held) = held {

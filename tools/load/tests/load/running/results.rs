@@ -95,6 +95,7 @@ fn no_success_without_a_check() {
             "put --rate 1,2 --total 1 --baseline saved",
             "nothing was compared",
         ),
+        ("slow-follower --duration 0s", "--duration must be at least"),
         ("check cut", "cut is truncated"),
         ("report saved none", "none contains no runs"),
         ("report --merge saved saved/result.json", "a run twice"),
