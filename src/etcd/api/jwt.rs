@@ -64,7 +64,7 @@ pub enum KeyError {
     Type,
     #[error("pub-key does not belong to priv-key")]
     Mismatch,
-    #[error("priv-key is missing or empty")]
+    #[error("priv-key is missing or empty: name a file with the key")]
     Missing,
 }
 
@@ -97,7 +97,8 @@ impl Jwt {
         public: Option<&[u8]>,
     ) -> Result<Jwt, KeyError> {
         let secret = |algorithm| {
-            let secret = private.filter(|secret| !secret.is_empty());
+            // `echo $UNSET` writes a line break, with which any client could sign a token.
+            let secret = private.filter(|secret| !secret.trim_ascii().is_empty());
             let key = hmac::Key::new(algorithm, secret.ok_or(KeyError::Missing)?);
             Ok(Keys::Secret(Box::new(key)))
         };

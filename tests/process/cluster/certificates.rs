@@ -410,3 +410,21 @@ fn failed_reload() {
     replace_key(&right);
     member.await_log("the certificates have changed");
 }
+
+/// Goal: a member does not sign tokens with a blank secret, which any client can guess.
+#[test]
+fn blank_token_secret_is_rejected() {
+    let mut group = Group::prepare("blank-secret", 1, &[]);
+    let file = group.home().join("secret");
+    std::fs::write(&file, " \r\n").expect("written");
+    let flag = format!(
+        "--auth-token=jwt,sign-method=HS256,priv-key={}",
+        file.display()
+    );
+    group.options[0].extra.push(flag);
+    let (status, said) = group.options[0].run_to_end(TIME_MAX).expect("an exit");
+    assert!(
+        !status.success() && said.contains("priv-key is missing or empty"),
+        "{said}"
+    );
+}
