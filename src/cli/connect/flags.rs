@@ -55,7 +55,7 @@ pub(crate) struct Flags {
     pub(crate) auth_jwt_token: Option<String>,
     #[arg(long, global = true, default_value = "true", hide = true)]
     insecure_discovery: bool,
-    /// Shard for compactions, hashes and snapshots; the root shard by default
+    /// Shard of a snapshot, a hash or a compaction, as `kontiki ctl shards` numbers them
     #[arg(long, global = true)]
     shard: Option<u32>,
     /// During a migration, call the new cluster itself and not its source

@@ -147,6 +147,10 @@ statuses! {
     UNKNOWN_READ_MODE = InvalidArgument, "kontiki: invalid read mode: use INDEX or LEASE";
     /// The metadata `kontiki-shard` names no shard of this cluster.
     NO_SUCH_SHARD = InvalidArgument, "kontiki: there is no such shard";
+    /// A snapshot or a hash would cover only the root shard, and its client has not asked for that.
+    NO_SHARD_NAMED = FailedPrecondition, "kontiki: this cluster has several shards, and a snapshot or hash covers only one. \
+        `kontiki backup` saves all shards, and `kontiki ctl endpoint hashkv` hashes all. For a single shard, use \
+        `kontiki ctl --shard N`, or the gRPC metadata kontiki-shard";
     /// The lease does not exist.
     LEASE_NOT_FOUND = NotFound, "etcdserver: requested lease not found";
     /// A lease has the id.

@@ -5,6 +5,7 @@ use kontiki_client::{CallError, Client, Request, in_parallel, now};
 use kontiki_engine::keyspace::auth::AuthError;
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 
+use crate::changes::snapshot::list_shards;
 use crate::ctl::output::{Format, Printer, Table, fields, json, reflect, size, span};
 use crate::ctl::quoting::quote;
 use crate::terminal::failure::{Failure, Outcome};
@@ -25,9 +26,9 @@ enum Question {
     Health,
     /// Print versions, sizes and the position in the log
     Status,
-    /// Print the hash of the history
+    /// Print the hash of the history; with shards, a row for each
     Hashkv {
-        /// Last revision in the hash; 0 for the newest
+        /// Last revision in the hash; 0 for the newest. With shards, it needs --shard
         #[arg(long, default_value_t)]
         rev: i64,
     },
@@ -42,6 +43,9 @@ struct Survey<R: Request> {
     /// Returns the cells after the endpoint.
     cells: fn(&R::Response) -> Vec<String>,
 }
+
+/// Responses of one member. Each has its shard, if the command has gone through several.
+type Responses<T> = Vec<(Option<u32>, T)>;
 
 const STATUS: Survey<pb::StatusRequest> = Survey {
     noun: "status",
@@ -75,12 +79,34 @@ impl Endpoint {
         let members = &mut client.split(self.cluster)?;
         match self.question {
             Question::Health => show_health(&in_parallel(members, Health::check), out),
-            Question::Status => STATUS.run(members, &pb::StatusRequest {}, out),
-            Question::Hashkv { rev } => {
-                HASH.run(members, &pb::HashKvRequest { revision: rev }, out)
-            }
+            Question::Status => STATUS.run(members, out, |member| {
+                Ok(vec![(None, member.call(&pb::StatusRequest {})?)])
+            }),
+            Question::Hashkv { rev } => HASH.run(members, out, |member| hashes(member, rev)),
         }
     }
+}
+
+/// Returns the hash of the named shard, or else of each shard in turn: a member runs only a few hashes at once.
+fn hashes(member: &mut Client, revision: i64) -> Outcome<Responses<pb::HashKvResponse>> {
+    let request = pb::HashKvRequest { revision };
+    let shards = match member.settings.shard {
+        None => list_shards(member)?,
+        Some(_) => Vec::new(),
+    };
+    if shards.len() <= 1 {
+        return Ok(vec![(None, member.call(&request)?)]);
+    }
+    if revision > 0 {
+        return Err(Failure::arguments(
+            "each shard of this cluster has its own revisions: add --shard N to --rev",
+        ));
+    }
+    let hashes = shards.iter().map(|shard| {
+        member.settings.shard = Some(shard.id);
+        Ok((Some(shard.id), member.call(&request)?))
+    });
+    hashes.collect()
 }
 
 /// Returns the status of a member. Does not wait for a member that is down.
@@ -106,32 +132,44 @@ pub(super) fn is_leader(status: &pb::StatusResponse) -> bool {
 }
 
 impl<R: Request> Survey<R> {
-    fn run(&self, members: &mut [Client], request: &R, out: Printer) -> Outcome {
-        let responses = in_parallel(members.iter_mut(), |member| member.call(request));
+    fn run(
+        &self,
+        members: &mut [Client],
+        out: Printer,
+        ask: impl Fn(&mut Client) -> Outcome<Responses<R::Response>> + Sync,
+    ) -> Outcome {
+        let results = in_parallel(members.iter_mut(), ask);
         let (mut rows, mut lines, mut objects) = (Vec::new(), String::new(), Vec::new());
-        let mut outcome = Ok(());
-        for (endpoint, response) in members.iter().map(Client::endpoint).zip(responses) {
-            match response {
-                Ok(response) => {
-                    rows.push([vec![endpoint.to_owned()], (self.cells)(&response)].concat());
-                    let message = reflect(&response);
-                    lines.extend(fields::response(&message, out.is_hex, endpoint));
-                    objects.push(json::object([
-                        ("Endpoint", json::string(endpoint)),
-                        (self.json_name, json::response(&message, false)),
-                    ]));
+        let (mut outcome, mut shard_title) = (Ok(()), "");
+        for (endpoint, result) in members.iter().map(Client::endpoint).zip(results) {
+            let responses = result.unwrap_or_else(|failure| {
+                eprintln!(
+                    "Failed to get the {} of endpoint {endpoint} ({failure})",
+                    self.noun
+                );
+                outcome = Err(Failure::Silent(failure.exit_code()));
+                Vec::new()
+            });
+            for (shard, response) in responses {
+                let message = reflect(&response);
+                let mut row = [vec![endpoint.to_owned()], (self.cells)(&response)].concat();
+                let mut object = vec![
+                    ("Endpoint", json::string(endpoint)),
+                    (self.json_name, json::response(&message, false)),
+                ];
+                if let Some(shard) = shard {
+                    shard_title = ", shard";
+                    row.push(shard.to_string());
+                    object.push(("Shard", shard.to_string()));
+                    lines += &fields::line("Shard", shard);
                 }
-                Err(failure) => {
-                    eprintln!(
-                        "Failed to get the {} of endpoint {endpoint} ({failure})",
-                        self.noun
-                    );
-                    outcome = Err(Failure::Silent(Failure::from(failure).exit_code()));
-                }
+                rows.push(row);
+                lines.extend(fields::response(&message, out.is_hex, endpoint));
+                objects.push(json::object(object));
             }
         }
         out.show_report(
-            &Table::new(self.titles, rows),
+            &Table::new(&[self.titles, shard_title].concat(), rows),
             &lines,
             &json::array(objects.into_iter()),
         )?;

@@ -8,11 +8,10 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use clap::{Args, Subcommand};
 use kontiki_client::{Client, NEVER, now};
-use kontiki_engine::base::{Instant, ShardId};
+use kontiki_engine::base::Instant;
 use kontiki_etcd::api::maintenance::{SnapshotRequest, SnapshotResponse};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::pb::kontiki::ShardsRequest;
-use kontiki_etcd::backup::part::Part;
 use kontiki_node::datadir::directory::{permission, rename_durably};
 use kontiki_node::datadir::private;
 
@@ -93,21 +92,6 @@ fn save(mut client: Client, path: &Path, due: Instant) -> Outcome {
     // Ignore errors: the first one is reported.
     let version = saved.inspect_err(|_| drop(fs::remove_file(&part)))?;
     print_line(format!("Snapshot saved at {}", path.display()))?;
-    if let Ok(response) = client.call(&ShardsRequest {})
-        && response.shards.len() > 1
-    {
-        let part = Part {
-            shard: client.settings.shard.map_or(ShardId::ROOT, ShardId),
-            shard_count: response.shards.len(),
-            prefixes: response
-                .shards
-                .into_iter()
-                .skip(1)
-                .map(|shard| shard.prefix)
-                .collect(),
-        };
-        eprintln!("Warning: {part}");
-    }
     if !version.is_empty() {
         print_line(format!("Server version {version}"))?;
     }

@@ -278,7 +278,7 @@ impl Work {
         let state = archive.cluster_state()?;
         let held = Held::of_checkpoint(&state).filter(|_| request.is_of_all_shards);
         reject_partial_copy(state)?;
-        self.warn_of_missing_data(&archive, request.is_of_all_shards);
+        self.warn_if_unconfirmed(&archive);
         let snapshot =
             archive.snapshot(&|size_bytes| ScratchFile::create(directory, size_bytes))?;
         if let Some(error) = snapshot.scratch_error() {
@@ -291,7 +291,7 @@ impl Work {
         self.send(&snapshot, held.map_or(0, |held| held.founding))
     }
 
-    fn warn_of_missing_data(&self, archive: &Archive<'_, WhileWanted<'_>>, is_of_all_shards: bool) {
+    fn warn_if_unconfirmed(&self, archive: &Archive<'_, WhileWanted<'_>>) {
         let origin = archive.origin();
         if self.running.confirmation == Confirmation::Failed {
             tracing::warn!(
@@ -300,9 +300,6 @@ impl Work {
                 "the snapshot may lack acknowledged writes: no leader has confirmed that this member is up to date. If \
                  another member has a leader, save the snapshot there"
             );
-        }
-        if let Some(part) = archive.part().filter(|_| !is_of_all_shards) {
-            tracing::warn!("{part}");
         }
     }
 

@@ -15,14 +15,21 @@ use super::{Calls, Sink};
 use crate::budget::Share;
 use crate::calls::backups::{BACKUP_HELD_BYTES, BACKUPS_FULL, Confirmation, Output};
 use crate::calls::call::{BackupCall, Body, State};
-use crate::observe::advice::shards::PartialCall;
 
 /// Time for the read before a snapshot. Leaves most of the usual deadline of 5 s for the snapshot.
 const CONFIRMATION_TIME_MAX: Duration = Duration::from_secs(2);
 
 impl<S: Sink> Calls<S> {
+    /// Returns whether the cluster has several shards, and a call names none of them.
+    pub(super) fn omits_shard(&self, slot: u32) -> bool {
+        !self.edge.config.prefixes.is_empty() && !self.calls[slot as usize].names_shard
+    }
+
     /// Begins a snapshot: asks the shard for a read.
     pub(super) fn begin_backup(&mut self, slot: u32, request: SnapshotRequest) {
+        if self.omits_shard(slot) && !request.is_of_all_shards {
+            return self.end(slot, &status::NO_SHARD_NAMED);
+        }
         let running = self.edge.config.backups.begin();
         let Some(running) = running.filter(|_| self.has_room(Share::Listings, BACKUP_HELD_BYTES))
         else {
@@ -79,9 +86,6 @@ impl<S: Sink> Calls<S> {
         {
             Ok(messages) => {
                 call.messages = Some(messages);
-                if !call.request.is_of_all_shards {
-                    self.note_partial(slot, PartialCall::Snapshot);
-                }
                 self.await_piece(slot);
             }
             Err(error) => {
