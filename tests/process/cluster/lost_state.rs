@@ -310,7 +310,7 @@ fn running_member_notices_lost_files() {
     fs::remove_dir_all(&data).expect("removed");
     let said = explain("deleted");
     assert!(said.contains("shard-N/checkpoints"), "{said}");
-    let save = format!("snapshot save {}", group.home().join("early.db").display());
+    let save = format!("backup {}", group.home().join("early").display());
     let said = group.ctl(0, &save).expect_err("no checkpoint");
     assert!(said.contains("keep it running"), "{said}");
     for shard in ["shard-0", "shard-1"] {

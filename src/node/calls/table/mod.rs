@@ -519,7 +519,7 @@ impl<S: Sink> Calls<S> {
     /// Reports a call that the root shard serves only because its client has named no shard.
     #[cold]
     fn note_partial(&self, slot: u32, call: PartialCall) {
-        if !self.edge.config.prefixes.is_empty() && !self.calls[slot as usize].names_shard {
+        if self.omits_shard(slot) {
             let calls = &self.edge.partial_calls;
             calls.note(call, ShardId::ROOT, self.client.address, self.now);
         }

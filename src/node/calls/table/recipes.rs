@@ -11,7 +11,6 @@ use crate::calls::call::{Body, RecipeCall, State};
 use crate::calls::recipes::{CallPlace, Recipes};
 use crate::calls::watches::Output;
 use crate::limits::{EDGE_CALL_BYTES, RECIPE_BYTES};
-use crate::observe::advice::shards::PartialCall;
 
 impl<S: Sink> Calls<S> {
     pub(super) fn begin_recipe(&mut self, slot: u32, recipe: Recipe) {
@@ -19,8 +18,8 @@ impl<S: Sink> Calls<S> {
             recipe,
             Recipe::Leader(_) | Recipe::Observe(_) | Recipe::Usage(_) | Recipe::Hash(_)
         );
-        if let Recipe::Hash(_) = recipe {
-            self.note_partial(slot, PartialCall::Hash);
+        if matches!(recipe, Recipe::Hash(_)) && self.omits_shard(slot) {
+            return self.end(slot, &status::NO_SHARD_NAMED);
         }
         let call = &self.calls[slot as usize];
         // The keys of the recipe repeat the name from the message.

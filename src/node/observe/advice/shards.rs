@@ -8,19 +8,15 @@ pub(crate) const METRIC: &str = "kontiki_partial_calls_total";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PartialCall {
-    Snapshot,
-    Hash,
     Compaction,
     Watch,
 }
 
 impl PartialCall {
-    pub(crate) const ALL: [Self; 4] = [Self::Snapshot, Self::Hash, Self::Compaction, Self::Watch];
+    pub(crate) const ALL: [Self; 2] = [Self::Compaction, Self::Watch];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Self::Snapshot => "snapshot",
-            Self::Hash => "hash",
             Self::Compaction => "compaction",
             Self::Watch => "watch",
         }
@@ -29,14 +25,6 @@ impl PartialCall {
     /// Returns what has happened, and the remedy.
     pub(crate) fn texts(self) -> (&'static str, &'static str) {
         match self {
-            Self::Snapshot => (
-                "a snapshot has covered only the root shard",
-                "Use `kontiki backup`, which saves all shards.",
-            ),
-            Self::Hash => (
-                "a hash has covered only the root shard",
-                "Compare each shard with `kontiki ctl endpoint hashkv --shard N`.",
-            ),
             Self::Compaction => (
                 "a compaction has named no shard, so its revision counted as the root shard's",
                 "That is right if the revision came from the status or from a key outside the prefixes, as in \
