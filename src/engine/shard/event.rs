@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 pub use super::group::admission::{Admission, Greeting, Rejection};
 pub use super::request::{
-    Alarm, AlarmKind, AlarmRequest, Answer, AuthQuery, AuthResponse, Caller, Changes,
+    Alarm, AlarmKind, AlarmRequest, Answer, AuthQuery, AuthResponse, BackupSource, Caller, Changes,
     ChangesRequest, ClientRequest, DowngradeRequest, Header, Identity, LeaseRequest, LeaseResponse,
     LocalRequest, Member, MembershipRefusal, MembershipRequest, ReadRequest, Refusal, Request,
     Response, ShardStatus, Status, Ticket, WriteRequest,

@@ -11,7 +11,7 @@ use super::state::migration::{Migration, MigrationRefusal, MigrationStep};
 use crate::base::limits::MOVED_BYTES_MAX;
 use crate::base::timeouts::{TimeoutPolicy, TimeoutStatus};
 use crate::base::{ClusterId, Index, Instant, LeaseId, MemberId, ShardId, Term};
-use crate::keyspace::auth::{self, AuthError, Permission, Principal, TokenDigest};
+use crate::keyspace::auth::{self, AuthError, AuthTable, Permission, Principal, TokenDigest};
 use crate::keyspace::compact::Pin;
 use crate::keyspace::cursor::Cursor;
 use crate::keyspace::events::Event;
@@ -516,6 +516,15 @@ pub struct Header {
     pub term: Term,
 }
 
+/// Parts that a snapshot is made of.
+#[derive(Clone, Debug)]
+pub struct BackupSource {
+    /// Index up to which a durable checkpoint has everything.
+    pub index: Index,
+    /// Users and roles that protect a prefix shard, whose checkpoint lacks them. They are not older than the checkpoint.
+    pub root_auth: Option<Arc<AuthTable>>,
+}
+
 /// Response of a shard.
 #[derive(Clone, Debug)]
 pub enum Response {
@@ -558,8 +567,8 @@ pub enum Response {
     Changes(Box<Changes>),
     /// To a request about leases.
     Lease(LeaseResponse),
-    /// To a request for a checkpoint: it has everything up to this index.
-    Checkpoint(Index),
+    /// To a request for a checkpoint.
+    Checkpoint(BackupSource),
     /// To a request about users and roles.
     Auth(AuthResponse),
     /// To a request that only succeeds or fails.

@@ -98,6 +98,7 @@ pub struct Archive<'a, R: ?Sized> {
     size_bytes: u64,
     origin: Origin,
     prefixes: &'a [String],
+    root_auth: Option<&'a AuthTable>,
     sort_bytes_max: u64,
 }
 
@@ -115,14 +116,20 @@ impl<'a, R: ReadAt + ?Sized> Archive<'a, R> {
             size_bytes,
             origin: read_header(&block)?,
             prefixes: &[],
+            root_auth: None,
             sort_bytes_max: BACKUP_SORT_BYTES_MIN.max(size_bytes / SORT_DIVISOR),
         })
     }
 
-    /// Records the shard prefixes of the cluster in the snapshot, so that a restore can report the missing ones.
+    /// Records the shard prefixes of the cluster in the snapshot, so that a restore notices the missing shards. A prefix
+    /// shard needs `root_auth`, the root shard's users and roles: its snapshot may be restored alone.
     #[must_use]
-    pub fn of_shards(self, prefixes: &'a [String]) -> Self {
-        Archive { prefixes, ..self }
+    pub fn of_shards(self, prefixes: &'a [String], root_auth: Option<&'a AuthTable>) -> Self {
+        Archive {
+            prefixes,
+            root_auth,
+            ..self
+        }
     }
 
     /// Limits the memory for sorting.
@@ -135,12 +142,12 @@ impl<'a, R: ReadAt + ?Sized> Archive<'a, R> {
     }
 
     /// Returns the place of the snapshot among those of its cluster. `None` if there is no other shard.
-    #[must_use]
-    pub fn part(&self) -> Option<Part> {
+    fn part(&self) -> Option<Part> {
         (!self.prefixes.is_empty()).then(|| Part {
             shard: self.origin.shard,
             shard_count: self.prefixes.len() + 1,
             prefixes: self.prefixes.to_vec(),
+            has_root_auth: self.root_auth.is_some(),
         })
     }
 
@@ -357,7 +364,8 @@ impl<R: ReadAt + ?Sized> Content<'_, R> {
     /// Hands all buckets to a sink, in the order of their names.
     fn put_buckets(&self, sink: &mut impl Sink, parts: Parts) -> Result<(), ExportError> {
         let archive = self.archive;
-        buckets::put_before_keys(&self.auth, archive.part(), sink)?;
+        let auth = archive.root_auth.unwrap_or(&self.auth);
+        buckets::put_before_keys(auth, archive.part(), sink)?;
         sink.bucket("key");
         match &self.runs {
             Ok(runs) => runs.merge(parts, &mut |revision, size_bytes, record| {

@@ -14,8 +14,10 @@ use super::export::ExportError;
 const KEY: &[u8] = b"kontikiShard";
 /// Key of [`Part::prefixes`], as a JSON array.
 const PREFIXES_KEY: &[u8] = b"kontikiShardPrefixes";
+/// Key of [`Part::has_root_auth`], with an empty value.
+const ROOT_AUTH_KEY: &[u8] = b"kontikiShardUsers";
 
-/// Place of a snapshot among those of a cluster with several shards. Displays as the warning about the other shards.
+/// Place of a snapshot among those of a cluster with several shards. Displays as a text about the missing shards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Part {
     /// Shard in the snapshot.
@@ -24,6 +26,8 @@ pub struct Part {
     pub shard_count: usize,
     /// Prefixes of the shards from 1 on. Snapshots of earlier versions have none.
     pub prefixes: Vec<String>,
+    /// Whether the snapshot of a prefix shard has the root shard's users and roles. Those of earlier versions lack them.
+    pub has_root_auth: bool,
 }
 
 impl Part {
@@ -33,25 +37,40 @@ impl Part {
     /// [`FileError`].
     pub fn of<R: ReadAt + ?Sized>(file: &File<'_, R>) -> Result<Option<Part>, FileError> {
         let (mut part, mut prefixes, mut is_from_etcd) = (None, Vec::new(), false);
+        let mut has_root_auth = false;
         file.bucket("cluster", &mut |key, value| {
             match key {
                 KEY => part = Part::parse(value),
                 PREFIXES_KEY => prefixes = serde_json::from_slice(value).unwrap_or_default(),
+                ROOT_AUTH_KEY => has_root_auth = true,
                 b"clusterVersion" => is_from_etcd = true,
                 _ => {}
             }
             Ok::<_, FileError>(())
         })?;
-        Ok(part
-            .filter(|_| !is_from_etcd)
-            .map(|part| Part { prefixes, ..part }))
+        Ok(part.filter(|_| !is_from_etcd).map(|part| Part {
+            prefixes,
+            has_root_auth,
+            ..part
+        }))
+    }
+
+    /// Returns whether the mark fits this shard of a cluster with these prefixes.
+    #[must_use]
+    pub fn is_shard_of(&self, shard: ShardId, prefixes: &[String]) -> bool {
+        (self.shard, self.shard_count) == (shard, prefixes.len() + 1)
+            && (self.prefixes.is_empty() || self.prefixes == prefixes)
     }
 
     pub(super) fn export(self, sink: &mut impl Sink) -> Result<(), ExportError> {
         let value = format!("{}/{}", self.shard, self.shard_count);
         put(sink, KEY, value.as_bytes())?;
         let prefixes = serde_json::to_vec(&self.prefixes).expect("texts always encode");
-        put(sink, PREFIXES_KEY, &prefixes)
+        put(sink, PREFIXES_KEY, &prefixes)?;
+        if self.has_root_auth {
+            put(sink, ROOT_AUTH_KEY, &[])?;
+        }
+        Ok(())
     }
 
     fn parse(value: &[u8]) -> Option<Part> {
@@ -60,6 +79,7 @@ impl Part {
             shard: ShardId(shard.parse().ok()?),
             shard_count: shard_count.parse().ok()?,
             prefixes: Vec::new(),
+            has_root_auth: false,
         })
     }
 }

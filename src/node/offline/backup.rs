@@ -9,6 +9,7 @@ use std::path::Path;
 use kontiki_engine::base::ShardId;
 use kontiki_engine::base::limits::SLICE_STEPS_MAX;
 use kontiki_engine::checkpoint::{Origin, Row, TABLE_AUTH, Writer};
+use kontiki_engine::keyspace::auth::AuthTable;
 use kontiki_engine::keyspace::state::StateWalk;
 use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::shard::held::Held;
@@ -34,6 +35,7 @@ impl Manifest {
     /// [`OfflineError`]. The caller removes the directory.
     pub fn save_stopped(config: &Config, directory: &Path) -> Result<Manifest, OfflineError> {
         let (mut shards, mut root) = (Vec::new(), Held::default());
+        let mut root_auth = None;
         for member in Member::open(config)? {
             let path = Manifest::snapshot_path(directory, member.shard);
             let state = member.replay()?;
@@ -41,7 +43,8 @@ impl Manifest {
             if member.shard == ShardId::ROOT {
                 root.resume(&state, None);
             }
-            let saved = save(&member, state, &path);
+            let auth = root_auth.get_or_insert_with(|| state.auth().clone());
+            let saved = save(&member, state, auth, &path);
             shards.push(SavedShard {
                 prefix: member.identity.prefixes.text(member.shard).to_owned(),
                 sha256: saved.map_err(|source| OfflineError::Snapshot { path, source })?,
@@ -53,7 +56,12 @@ impl Manifest {
 }
 
 /// Writes a durable snapshot by way of a temporary checkpoint. Returns its digest in hexadecimal.
-fn save(member: &Member, state: Replayed, path: &Path) -> io::Result<String> {
+fn save(
+    member: &Member,
+    state: Replayed,
+    root_auth: &AuthTable,
+    path: &Path,
+) -> io::Result<String> {
     let temporary = path.with_extension("checkpoint");
     let mut checkpoint = private::create_new(&temporary)?;
     fs::remove_file(temporary)?;
@@ -61,7 +69,7 @@ fn save(member: &Member, state: Replayed, path: &Path) -> io::Result<String> {
     let size_bytes = checkpoint.metadata()?.len();
     let checkpoint = PacedFile(checkpoint);
     let archive = Archive::open(&checkpoint, size_bytes).map_err(io::Error::other)?;
-    let archive = archive.of_shards(member.identity.prefixes.texts());
+    let archive = archive.of_shards(member.identity.prefixes.texts(), Some(root_auth));
     let scratch = |size_bytes| ScratchFile::create(&path.with_file_name("."), size_bytes);
     let snapshot = archive.snapshot(&scratch).map_err(io::Error::other)?;
 

@@ -9,7 +9,7 @@ use super::pending::{Awaits, RequestKey};
 use crate::base::limits::{SHARD_BACKUPS_WAITING_MAX, SHARD_QUEUE_REQUESTS_MAX};
 use crate::base::{Index, Instant};
 use crate::shard::Shard;
-use crate::shard::event::{Caller, LocalRequest, Refusal, Response};
+use crate::shard::event::{BackupSource, Caller, LocalRequest, Refusal, Response};
 
 impl Shard {
     pub(in crate::shard) fn take_backup(
@@ -64,7 +64,11 @@ impl Shard {
             } else if index <= last && self.has_auth() {
                 // The checkpoint may be much newer than the state that has permitted the request.
                 let permitted = self.authorize_local(&caller, LocalRequest::Checkpoint);
-                self.finish(key, permitted.map(|()| Response::Checkpoint(last)));
+                let source = BackupSource {
+                    index: last,
+                    root_auth: self.copied_auth().cloned(),
+                };
+                self.finish(key, permitted.map(|()| Response::Checkpoint(source)));
             } else {
                 self.requests.backups.push((index, key, caller));
             }

@@ -76,16 +76,18 @@ impl Shard {
 
     /// Returns the users and roles that judge reads.
     pub(in crate::shard) fn auth(&self) -> &AuthTable {
-        self.copied_auth().unwrap_or(self.state.cluster.auth())
+        self.copied_auth()
+            .map_or(self.state.cluster.auth(), Arc::as_ref)
     }
 
     /// Returns the users and roles that judge writes.
     pub(in crate::shard) fn auth_at_head(&self) -> &AuthTable {
         self.copied_auth()
-            .unwrap_or(self.state.cluster.auth_at_head())
+            .map_or(self.state.cluster.auth_at_head(), Arc::as_ref)
     }
 
-    fn copied_auth(&self) -> Option<&AuthTable> {
+    /// Returns a prefix shard's copy of the root shard's users and roles.
+    pub(in crate::shard) fn copied_auth(&self) -> Option<&Arc<AuthTable>> {
         Some(&self.sharding.link.auth.as_ref()?.1)
     }
 

@@ -9,8 +9,8 @@ use kontiki_engine::base::limits::CHECKPOINT_RETRY_SECONDS;
 use kontiki_engine::shard::Settings;
 use kontiki_engine::shard::checkpoints::CheckpointLimits;
 use kontiki_engine::shard::event::{
-    AlarmKind, AlarmRequest, Event, LocalRequest, ReadRequest, Refusal, Request, Response,
-    WriteRequest,
+    AlarmKind, AlarmRequest, BackupSource, Event, LocalRequest, ReadRequest, Refusal, Request,
+    Response, WriteRequest,
 };
 
 use super::driver::{Disk, Driver, SEGMENT_SIZE_BYTES, put, settings};
@@ -81,12 +81,12 @@ fn checkpoint_for_a_backup() {
         write(driver, "a", 10);
         let committed = driver.shard.keyspace().committed_index();
         let (_, answer) = driver.call(Request::from(LocalRequest::Checkpoint));
-        let Ok(Response::Checkpoint(index)) = answer else {
+        let Ok(Response::Checkpoint(BackupSource { index, .. })) = answer else {
             panic!("{answer:?}");
         };
         assert!(index >= committed);
         let (_, again) = driver.call(Request::from(LocalRequest::Checkpoint));
-        assert!(matches!(again, Ok(Response::Checkpoint(same)) if same == index));
+        assert!(matches!(again, Ok(Response::Checkpoint(same)) if same.index == index));
         index
     };
     let first = back_up(&mut driver);
@@ -385,7 +385,7 @@ fn failed_repair_is_retried() {
         settings.checkpoints.payload_bytes_min = u64::MAX;
         let mut driver = Driver::start(Disk::default(), settings);
         let (_, backup) = driver.call(Request::from(LocalRequest::Checkpoint));
-        let Ok(Response::Checkpoint(old)) = backup else {
+        let Ok(Response::Checkpoint(BackupSource { index: old, .. })) = backup else {
             panic!("{backup:?}");
         };
         while driver.shard.log().sealed_segments().is_empty() {

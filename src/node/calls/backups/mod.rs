@@ -13,11 +13,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
+use kontiki_engine::base::ShardId;
 use kontiki_engine::base::limits::{
     BACKUP_SORT_BYTES_MIN, BACKUPS_MAX, SNAPSHOT_BLOB_BYTES, SNAPSHOT_MESSAGES_WAITING_MAX,
 };
-use kontiki_engine::base::{Index, ShardId};
 use kontiki_engine::checkpoint::{Restored, Source};
+use kontiki_engine::shard::event::BackupSource;
 use kontiki_engine::shard::held::Held;
 use kontiki_engine::shard::replay::Replayed;
 use kontiki_etcd::api::maintenance::{self, SnapshotRequest};
@@ -114,13 +115,13 @@ impl Backups {
         bytes.max(BACKUP_SORT_BYTES_MIN)
     }
 
-    /// Starts the thread of a call. Its checkpoint has at least everything up to `index`.
+    /// Starts the thread of a call.
     pub(super) fn start(
         &self,
         running: Running,
         shard: ShardId,
         request: SnapshotRequest,
-        index: Index,
+        source: BackupSource,
     ) -> io::Result<Receiver<Output>> {
         let (sender, receiver) = mailbox(SNAPSHOT_MESSAGES_WAITING_MAX);
         let directory = self
@@ -138,7 +139,7 @@ impl Backups {
                 sort_bytes_max,
                 outbox: Outbox::new(sender),
             };
-            let status = match work.run(&directory, request, index) {
+            let status = match work.run(&directory, request, &source) {
                 Ok(()) => status::OK,
                 Err(Failure::Gone) => return,
                 Err(_) if work.outbox.sender.is_closed() => return,
@@ -257,8 +258,13 @@ struct Work {
 }
 
 impl Work {
-    fn run(&self, directory: &Path, request: SnapshotRequest, index: Index) -> Result<(), Failure> {
-        let file = open_shared(directory, index)?;
+    fn run(
+        &self,
+        directory: &Path,
+        request: SnapshotRequest,
+        source: &BackupSource,
+    ) -> Result<(), Failure> {
+        let file = open_shared(directory, source.index)?;
         let missing = || {
             Failure::Other(
                 "the checkpoint was deleted before it could be read; try again".to_owned(),
@@ -274,7 +280,7 @@ impl Work {
         let archive = Archive::open(&file, size_bytes)?;
         let archive = archive
             .sorting(self.sort_bytes_max)
-            .of_shards(&self.prefixes);
+            .of_shards(&self.prefixes, source.root_auth.as_deref());
         let state = archive.cluster_state()?;
         let held = Held::of_checkpoint(&state).filter(|_| request.is_of_all_shards);
         reject_partial_copy(state)?;

@@ -70,8 +70,8 @@ impl<S: Sink> Calls<S> {
             };
             return self.ask_for_checkpoint(slot);
         }
-        let index = match answer.result {
-            Ok(Response::Checkpoint(index)) => index,
+        let source = match answer.result {
+            Ok(Response::Checkpoint(source)) => source,
             Ok(_) => return self.end(slot, &status::WRONG_ANSWER),
             Err(refusal) => return self.end(slot, &refusal.into()),
         };
@@ -82,7 +82,7 @@ impl<S: Sink> Calls<S> {
             .edge
             .config
             .backups
-            .start(running, shard, call.request, index)
+            .start(running, shard, call.request, source)
         {
             Ok(messages) => {
                 call.messages = Some(messages);
