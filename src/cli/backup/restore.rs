@@ -1,16 +1,13 @@
 //! `kontiki restore` and `kontiki ctl snapshot restore`: the flags of `etcdutl snapshot restore`, and their checks.
 
 use std::ffi::OsString;
-use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use kontiki_etcd::backup::part::Part;
+use kontiki_engine::base::ShardId;
 use kontiki_node::config::{self, ConfigError, Given, Place, Url};
-use kontiki_node::datadir::checkpoint::PacedFile;
 use kontiki_node::server::{self, RestoreCommand, RestoreError};
 
-use crate::changes::snapshot::open_database;
 use crate::etcd_names::Program;
 use crate::terminal::progress;
 
@@ -21,6 +18,9 @@ const BUMP_MAX: u64 = 1 << 60;
 pub(crate) struct Arguments {
     /// Snapshot of Kontiki or etcd, directory of `kontiki backup`, or copy of member/snap/db of a stopped etcd
     file: OsString,
+    /// Restore a file with only this shard of its cluster, as a cluster without shards
+    #[arg(long, value_name = "NUMBER")]
+    shard: Option<u32>,
     /// New data directory; NAME.kontiki by default, or NAME.etcd as etcdutl or etcdctl
     #[arg(long, value_name = "DIRECTORY")]
     data_dir: Option<OsString>,
@@ -61,11 +61,7 @@ pub(crate) fn restore(command: &RestoreCommand) -> Result<String, RestoreError> 
             )),
         });
     }
-    let line = progress::show_io("restoring", || server::restore(command))?;
-    if let Some(part) = part_of(&command.file) {
-        eprintln!("Warning: {part}");
-    }
-    Ok(line)
+    progress::show_io("restoring", || server::restore(command))
 }
 
 /// Returns the complete backup with the last name in a directory that is not itself a backup.
@@ -82,12 +78,6 @@ fn newest_inside(directory: &Path) -> Option<PathBuf> {
     paths
         .filter(|path| has_manifest(path) && path.extension() != Some("part".as_ref()))
         .max()
-}
-
-/// Returns the mark of a snapshot with only one shard. A directory has all shards, and cannot be read as a snapshot.
-fn part_of(path: &Path) -> Option<Part> {
-    let file = PacedFile(File::open(path).ok()?);
-    Part::of(&open_database(&file).ok()?).ok()?
 }
 
 impl Arguments {
@@ -114,6 +104,7 @@ impl Arguments {
         let path = |text: Option<OsString>| text.filter(|text| !text.is_empty()).map(PathBuf::from);
         Ok(RestoreCommand {
             file: self.file.into(),
+            shard: self.shard.map(ShardId),
             data_dir: path(self.data_dir)
                 .unwrap_or_else(|| Program::current().default_data_dir(&self.name)),
             wal_dir: path(self.wal_dir),

@@ -7,6 +7,7 @@ mod backup;
 pub(crate) mod force;
 pub(crate) mod import;
 mod inspect;
+mod lost_users;
 mod manifest;
 mod member;
 pub(crate) mod origin;
@@ -19,5 +20,7 @@ pub use import::ImportError;
 pub use inspect::{LastEntry, Report, ShardReport, inspect};
 pub use manifest::{Manifest, SavedShard, SourceState};
 pub use member::OfflineError;
-pub use restore::{POINT_DIRECTORY, RestoreCommand, RestoreError, check_backup, restore};
+pub use restore::{
+    POINT_DIRECTORY, RestoreCommand, RestoreError, check_backup, check_saved_digest, restore,
+};
 pub use salvage::{SalvageError, salvage};

@@ -24,7 +24,9 @@ use kontiki_etcd::backup::bbolt;
 use kontiki_etcd::backup::check::check;
 use kontiki_etcd::backup::digest::FileDigest;
 use kontiki_etcd::backup::import::{ImportError, import};
+use kontiki_etcd::backup::part::Part;
 
+use super::lost_users;
 use super::manifest::{self, Manifest};
 use super::origin::{Origin, Stored};
 use crate::config::{Founding, texts};
@@ -45,6 +47,8 @@ const SECTOR_BYTES: u64 = 512;
 pub struct RestoreCommand {
     /// Snapshot file, or directory of a backup.
     pub file: PathBuf,
+    /// Shard in the file, which becomes the only one of the new cluster. A file that lacks other shards needs it.
+    pub shard: Option<ShardId>,
     pub data_dir: PathBuf,
     /// Directory of the log; `None`: inside `data_dir`.
     pub wal_dir: Option<PathBuf>,
@@ -71,6 +75,17 @@ pub enum RestoreError {
     WrongDigest { path: PathBuf },
     #[error("{}: this is not the snapshot that the manifest beside it lists", path.display())]
     NotListed { path: PathBuf },
+    #[error(
+        "{}: {part}. To restore this shard alone, run `kontiki restore` with --shard {}",
+        path.display(),
+        part.shard
+    )]
+    OneShard { path: PathBuf, part: Part },
+    #[error(
+        "{}: --shard is for the snapshot file of one shard: name that file, or remove the flag to restore all shards",
+        path.display()
+    )]
+    ShardOfBackup { path: PathBuf },
     #[error("{}: {source}", path.display())]
     Content { path: PathBuf, source: ImportError },
     #[error("{}: the directory is not empty: choose a new one", path.display())]
@@ -100,15 +115,30 @@ pub fn restore(command: &RestoreCommand) -> Result<String, RestoreError> {
             refuse_content(path)?;
         }
     }
-    let (states, prefixes) = read_snapshots(&command.file, command.checks_digest, |database| {
-        let imported = import(database, FIRST.index, command.bump_revision)?;
-        Ok(FirstState {
-            keyspace: imported.keyspace,
-            auth: imported.auth,
-            position: FIRST,
-            downgrade_level: None,
-        })
-    })?;
+    let (source, shard) = (&command.file, command.shard);
+    let (mut states, prefixes) =
+        read_snapshots(source, shard, command.checks_digest, |database| {
+            let imported = import(database, FIRST.index, command.bump_revision)?;
+            let state = FirstState {
+                keyspace: imported.keyspace,
+                auth: imported.auth,
+                position: FIRST,
+                downgrade_level: None,
+            };
+            Ok((
+                state,
+                Part::of(database)?.is_some_and(|part| part.has_root_auth),
+            ))
+        })?;
+    let mut login = "";
+    if let [(state, false)] = &mut states[..]
+        && shard.is_some_and(|shard| shard != ShardId::ROOT)
+    {
+        state.auth = lost_users::locked();
+        login = "the snapshot lacks the users and roles that protected its keys, so authentication is on, and root has \
+                 no password yet: start the members with --root-password-file\n";
+    }
+    let states = Vec::from_iter(states.into_iter().map(|(state, _)| state));
     let revision = states[0].keyspace.committed_revision();
     let directory =
         DataDirectory::open(&command.data_dir)?.with_wal_dir(command.wal_dir.as_deref())?;
@@ -119,7 +149,7 @@ pub fn restore(command: &RestoreCommand) -> Result<String, RestoreError> {
     }
     .make(&directory, states)?;
     Ok(format!(
-        "restored revision {revision} into {}, for member {} of cluster {}\n",
+        "restored revision {revision} into {}, for member {} of cluster {}\n{login}",
         command.data_dir.display(),
         identity.member,
         identity.cluster
@@ -131,30 +161,57 @@ pub fn restore(command: &RestoreCommand) -> Result<String, RestoreError> {
 /// # Errors
 /// [`RestoreError`].
 pub fn check_backup(backup: &Path) -> Result<(), RestoreError> {
-    read_snapshots(backup, true, |database| check(database).map(drop)).map(drop)
+    read_snapshots(backup, None, true, |database| check(database).map(drop)).map(drop)
 }
 
-/// Calls `read` for a snapshot file, or for each snapshot in the directory of a backup.
+/// Verifies the digest at the end of a snapshot. A file of whole pages passes: a copy of etcd's `member/snap/db` has none.
+///
+/// # Errors
+/// [`RestoreError`].
+pub fn check_saved_digest(file: &PacedFile, path: &Path) -> Result<(), RestoreError> {
+    let size_bytes = file.0.metadata().map_err(unreadable(path))?.len();
+    match size_bytes % SECTOR_BYTES {
+        0 => Ok(()),
+        DIGEST_BYTES => check_digest(file, size_bytes - DIGEST_BYTES, path, None),
+        _ => Err(RestoreError::WrongDigest { path: path.into() }),
+    }
+}
+
+/// Calls `read` for a snapshot file, or for each snapshot in the directory of a backup. Fails if a shard is missing,
+/// unless `shard` names the one in the file.
 fn read_snapshots<T>(
     source: &Path,
+    shard: Option<ShardId>,
     checks_digest: bool,
     read: impl Fn(&bbolt::File<'_, PacedFile>) -> Result<T, ImportError>,
 ) -> Result<(Vec<T>, Prefixes), RestoreError> {
+    let read = |database: &bbolt::File<'_, PacedFile>| Ok((read(database)?, Part::of(database)?));
+    let path = source.to_owned();
     if !source.is_dir() {
-        let state = read_snapshot(&source.to_owned(), None, checks_digest, read)?;
-        return Ok((vec![state], Prefixes::default()));
+        return match read_snapshot(&path, None, checks_digest, read)? {
+            (_, Some(part)) if Some(part.shard) != shard => {
+                Err(RestoreError::OneShard { path, part })
+            }
+            (state, _) => Ok((vec![state], Prefixes::default())),
+        };
+    }
+    if shard.is_some() {
+        return Err(RestoreError::ShardOfBackup { path });
     }
     let path = source.join(manifest::FILE);
-    let (manifest, prefixes) = Manifest::load(source).map_err(|source| RestoreError::Read {
-        source: permission::explain(&path, source),
-        path,
-    })?;
+    let (manifest, prefixes) = Manifest::load(source).map_err(unreadable(&path))?;
     let states = prefixes
         .shards()
         .zip(manifest.shards)
         .map(|(shard, saved)| {
             let path = Manifest::snapshot_path(source, shard);
-            read_snapshot(&path, Some(&saved.sha256), checks_digest, &read)
+            match read_snapshot(&path, Some(&saved.sha256), checks_digest, read)? {
+                // The manifest has no checksum, and a wrong prefix would hide the keys of its shard.
+                (_, Some(part)) if !part.is_shard_of(shard, prefixes.texts()) => {
+                    Err(RestoreError::NotListed { path })
+                }
+                (state, _) => Ok(state),
+            }
         });
     Ok((states.collect::<Result<_, _>>()?, prefixes))
 }
@@ -166,12 +223,8 @@ fn read_snapshot<T>(
     checks_digest: bool,
     read: impl Fn(&bbolt::File<'_, PacedFile>) -> Result<T, ImportError>,
 ) -> Result<T, RestoreError> {
-    let unreadable = |source| RestoreError::Read {
-        path: path.clone(),
-        source: permission::explain(path, source),
-    };
-    let file = File::open(path).map_err(unreadable)?;
-    let size_bytes = file.metadata().map_err(unreadable)?.len();
+    let file = File::open(path).map_err(unreadable(path))?;
+    let size_bytes = file.metadata().map_err(unreadable(path))?.len();
     let file = PacedFile(file);
     let has_digest = size_bytes % SECTOR_BYTES == DIGEST_BYTES;
     if checks_digest && !has_digest {
@@ -194,6 +247,13 @@ fn read_snapshot<T>(
     })
 }
 
+fn unreadable(path: &Path) -> impl Fn(io::Error) -> RestoreError {
+    |source| RestoreError::Read {
+        path: path.to_owned(),
+        source: permission::explain(path, source),
+    }
+}
+
 /// First member of a new cluster that begins with a state.
 pub(super) struct NewMember<'a> {
     pub(super) name: &'a str,
@@ -212,6 +272,8 @@ impl NewMember<'_> {
         let (root, others) = states.split_first_mut().expect("there is a root shard");
         for other in others {
             root.keyspace.restore_leases_of(&mut other.keyspace);
+            // A prefix shard asks the root shard for its users and roles. A stored copy would become outdated.
+            other.auth = AuthTable::default();
         }
         let restored_from = FirstState::restored_from(&states);
         let shards = self.prefixes.shards().zip(states);

@@ -31,6 +31,18 @@ use crate::keyspace::state::{StateBuilder, StateError, StateMark, StateVersion};
 use crate::keyspace::steps::Steps;
 use crate::keyspace::v2;
 
+/// Entries that turn authentication on in a cluster without users: the user root, its role, and the change itself.
+const ENABLING_ENTRIES: u64 = 3;
+
+/// Users and roles after a salvage.
+#[derive(Debug, PartialEq, Eq)]
+pub enum SalvagedAuth {
+    /// Intact data shows whether authentication was on. If so, root can log in.
+    Usable(AuthTable),
+    /// Authentication may have been on, and its start or the user root is lost. The table has the remaining users.
+    Incomplete(AuthTable),
+}
+
 /// A state being salvaged: first the items of a checkpoint, then the commits of the log, then [`Self::end_log`].
 pub struct Salvage {
     keys: BTreeMap<Bytes, LiveVersion>,
@@ -40,6 +52,9 @@ pub struct Salvage {
     attached: BTreeSet<(LeaseId, Bytes)>,
     /// Users and roles; `None` if their rows are lost.
     auth: Option<AuthTable>,
+    /// Entries that were lost since intact data last showed authentication to be off. `None` if their number is unknown,
+    /// or if it is on.
+    lost_since_off: Option<u64>,
     v2: v2::Store,
     migration: Migration,
     revision: i64,
@@ -62,6 +77,7 @@ impl Salvage {
             leases: BTreeMap::new(),
             attached: BTreeSet::new(),
             auth: Some(AuthTable::default()),
+            lost_since_off: Some(0),
             v2: v2::Store::default(),
             migration: Migration::default(),
             revision: FIRST_MAIN,
@@ -125,7 +141,14 @@ impl Salvage {
 
     /// Gives up all users and roles.
     pub fn forget_auth(&mut self) {
-        self.auth = None;
+        (self.auth, self.lost_since_off) = (None, None);
+    }
+
+    /// Notes that the log is damaged at `index`. Unless an intact commit follows, any number of entries may be lost.
+    pub fn note_damage(&mut self, index: Index) {
+        if self.committed < index {
+            self.lost_since_off = None;
+        }
     }
 
     /// Takes the intact records of a commit, and its commit index.
@@ -171,6 +194,9 @@ impl Salvage {
     /// `committed` is an index that the log once had.
     pub fn end_log(&mut self, committed: Index) -> Vec<RangeInclusive<Index>> {
         self.apply_through(Index(u64::MAX));
+        if committed > self.applied.0 {
+            self.note_damage(committed);
+        }
         self.skip_to(self.committed.max(committed).next());
         std::mem::take(&mut self.gaps)
     }
@@ -214,11 +240,12 @@ impl Salvage {
         Some(self.v2.rows()?.skip(1).count())
     }
 
-    /// Returns the keyspace, committed at `index`, and the users and roles unless they are lost.
+    /// Returns the keyspace, committed at `index`, and the users and roles.
     ///
     /// # Errors
     /// The revision is too large for a store.
-    pub fn finish(mut self, index: Index) -> Result<(Keyspace, Option<AuthTable>), StateError> {
+    pub fn finish(mut self, index: Index) -> Result<(Keyspace, SalvagedAuth), StateError> {
+        let auth = self.take_auth();
         let main = self.revision.saturating_add(SALVAGE_REVISION_BUMP);
         let mut builder = StateBuilder::new(StateMark {
             index,
@@ -241,7 +268,21 @@ impl Salvage {
         let mut keyspace = builder.finish()?;
         self.v2.bump(SALVAGE_REVISION_BUMP.cast_unsigned());
         *keyspace.v2_mut() = self.v2;
-        Ok((keyspace, self.auth))
+        Ok((keyspace, auth))
+    }
+
+    fn take_auth(&mut self) -> SalvagedAuth {
+        // A migration copies many changes of users in one entry.
+        let is_unused =
+            self.auth == Some(AuthTable::default()) && self.migration == Migration::default();
+        let enabling = if is_unused { ENABLING_ENTRIES } else { 1 };
+        let is_off = self.lost_since_off.is_some_and(|lost| lost < enabling);
+        let auth = self.auth.take().unwrap_or_default();
+        if is_off || auth.is_enabled() && auth.check(&Change::Enable).is_ok() {
+            SalvagedAuth::Usable(auth)
+        } else {
+            SalvagedAuth::Incomplete(auth)
+        }
     }
 
     fn truncate(&mut self, after: Index) {
@@ -276,6 +317,9 @@ impl Salvage {
         if first < index {
             self.applied.0 = Index(index.0 - 1);
             self.revision = self.revision.saturating_add_unsigned(index.0 - first.0);
+            self.lost_since_off = self
+                .lost_since_off
+                .map(|lost| lost.saturating_add(index.0 - first.0));
             self.gaps.push(first..=self.applied.0);
         }
     }
@@ -291,6 +335,11 @@ impl Salvage {
     }
 
     fn change_auth(&mut self, change: &Change) {
+        match change {
+            Change::Enable => self.lost_since_off = None,
+            Change::Disable => self.lost_since_off = Some(0),
+            _ => {}
+        }
         if let Some(auth) = &mut self.auth {
             auth.apply(change);
         }
@@ -463,6 +512,61 @@ mod tests {
             (1, 1, put("stale", 0)),
         ];
         check(entries, &[("a", 2), ("b", 3)], &[]);
+    }
+
+    /// Goal: authentication stays off only if no lost part can have turned it on, and stays on only with its user root.
+    #[test]
+    fn authentication_after_losses() {
+        #[track_caller]
+        fn check(steps: &str, expected: &str) {
+            let mut salvage = Salvage::new(Index(0));
+            let root = || "root".to_owned();
+            for step in steps.split(' ') {
+                match step {
+                    "root" => {
+                        salvage.change_auth(&Change::AddUser {
+                            user: root(),
+                            password: None,
+                        });
+                        salvage.change_auth(&Change::GrantRole {
+                            user: root(),
+                            role: root(),
+                        });
+                    }
+                    "on" => salvage.change_auth(&Change::Enable),
+                    "off" => salvage.change_auth(&Change::Disable),
+                    "gap" => salvage.skip_to(salvage.index().next().next()),
+                    "rows" => salvage.forget_auth(),
+                    "end" => salvage.note_damage(Index(1)),
+                    _ => drop(salvage.end_log(Index(1))),
+                }
+            }
+            let found = match salvage.take_auth() {
+                SalvagedAuth::Usable(auth) if auth.is_enabled() => "on",
+                SalvagedAuth::Usable(_) => "off",
+                SalvagedAuth::Incomplete(_) => "incomplete",
+            };
+            assert_eq!(found, expected);
+        }
+        for steps in ["root", "gap gap", "root on gap off", "rows off"] {
+            check(steps, "off");
+        }
+        for steps in ["root on gap", "root gap on", "root on end"] {
+            check(steps, "on");
+        }
+        for steps in [
+            "gap gap gap",
+            "root gap",
+            "root on off gap",
+            "gap on",
+            "rows",
+            "rows off gap",
+            "rows off on",
+            "end",
+            "short",
+        ] {
+            check(steps, "incomplete");
+        }
     }
 
     /// Goal: deletions take their interval, and the end of a lease its keys. A key whose lease is lost gets that lease anew.

@@ -11,15 +11,15 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use kontiki_engine::base::limits::CHECKPOINT_BLOCK_BYTES;
-use kontiki_engine::base::{Index, Term};
+use kontiki_engine::base::{Index, ShardId, Term};
 use kontiki_engine::checkpoint::salvage::{Losses, Salvager};
 use kontiki_engine::checkpoint::scan::Found;
 use kontiki_engine::checkpoint::{CheckpointError, Source, check_origin};
-use kontiki_engine::keyspace::auth::{AuthTable, Change};
 use kontiki_engine::keyspace::state::StateError;
-use kontiki_engine::shard::salvage::Salvage;
+use kontiki_engine::shard::salvage::{Salvage, SalvagedAuth};
 use kontiki_engine::wal::{self, Outcome};
 
+use super::lost_users;
 use super::member::{Member, OfflineError};
 use super::restore::{FIRST, FirstState, NewMember, RestoreError, refuse_content};
 use crate::config::{Config, Founding};
@@ -56,23 +56,36 @@ pub fn salvage(config: &Config, target: &Path) -> Result<String, SalvageError> {
     refuse_content(target)?;
     let shards = Member::open_allowing_missing_logs(config)?;
     let (mut lines, mut states) = (String::new(), Vec::<FirstState>::new());
+    let mut lacks_users = false;
     for shard in &shards {
-        let salvaged = shard.salvage_best()?;
+        let mut salvaged = shard.salvage_best()?;
         let log_damage = shard.log_damage(salvaged.log_start);
+        if let Some((index, _)) = log_damage {
+            salvaged.state.note_damage(index);
+        }
         lines += &shard.heading();
-        salvaged.describe(log_damage.as_deref(), &mut lines);
-        let (keyspace, own) = salvaged.state.finish(FIRST.index)?;
-        // The other shards only have copies of the root shard's users and roles.
-        let auth = match states.first() {
-            Some(root) => root.auth.clone(),
-            None => usable_auth(own, &mut lines),
-        };
+        salvaged.describe(log_damage.as_ref().map(|(_, text)| &text[..]), &mut lines);
+        let (keyspace, auth) = salvaged.state.finish(FIRST.index)?;
+        // Only the root shard has users and roles.
+        lacks_users |= shard.shard == ShardId::ROOT && matches!(auth, SalvagedAuth::Incomplete(_));
+        let (SalvagedAuth::Usable(auth) | SalvagedAuth::Incomplete(auth)) = auth;
         states.push(FirstState {
             keyspace,
             auth,
             position: FIRST,
             downgrade_level: None,
         });
+    }
+    let directory = DataDirectory::open(target)?;
+    if lacks_users {
+        let cost = config.auth.bcrypt_cost;
+        let file = lost_users::enable_with_new_password(&mut states[0].auth, cost, target)?;
+        let _ = writeln!(
+            lines,
+            "LOST        users and roles, if there were any. So authentication is on, and root has the new password in {}. \
+             Log in with it, and add the missing users, or run `kontiki ctl auth disable` if the cluster had none",
+            file.display()
+        );
     }
     let revision = states[0].keyspace.committed_revision();
     let auth = if states[0].auth.is_enabled() {
@@ -87,7 +100,7 @@ pub fn salvage(config: &Config, target: &Path) -> Result<String, SalvageError> {
         founding: Founding::alone(cluster, old.member, config),
         prefixes: old.prefixes.clone(),
     }
-    .make(&DataDirectory::open(target)?, states)?;
+    .make(&directory, states)?;
     let _ = writeln!(
         lines,
         "salvaged into {}: revision {revision}, without history; authentication is {auth}. Start the member with that \
@@ -95,19 +108,6 @@ pub fn salvage(config: &Config, target: &Path) -> Result<String, SalvageError> {
         target.display()
     );
     Ok(lines)
-}
-
-/// Returns users and roles with which the operator can log in. Reports their loss.
-fn usable_auth(found: Option<AuthTable>, lines: &mut String) -> AuthTable {
-    let Some(mut auth) = found else {
-        *lines += "LOST        all users and roles, if there were any: set them up again before clients can connect\n";
-        return AuthTable::default();
-    };
-    if auth.is_enabled() && auth.check(&Change::Enable).is_err() {
-        *lines += "LOST        the user root or its role: add it and enable authentication before clients can connect\n";
-        auth.apply(&Change::Disable);
-    }
-    auth
 }
 
 /// State that a checkpoint and the log give, with their losses.
@@ -191,13 +191,15 @@ impl Member {
         Ok(salvaged)
     }
 
-    /// Returns the first damage of the log behind `start`, as a start would judge it. Gaps do not reveal a lost end or cut.
-    fn log_damage(&self, start: (Index, Option<wal::Checkpoint>)) -> Option<String> {
+    /// Returns the index and a description of the log's first damage behind `start`, as a start would judge it. Gaps do
+    /// not reveal a lost end or cut.
+    fn log_damage(&self, start: (Index, Option<wal::Checkpoint>)) -> Option<(Index, String)> {
+        let at_the_end = |text| (Index(u64::MAX), text);
         if !self.has_log {
-            return Some(format!(
+            return Some(at_the_end(format!(
                 "{} is missing, or belongs to another member. If --wal-dir is missing or its disk is not mounted, fix that and salvage again",
                 self.log.display()
-            ));
+            )));
         }
         let (identity, was_cut) = (self.log_identity(), self.known.just_cut);
         let found = read_log(
@@ -210,14 +212,14 @@ impl Member {
         );
         match found.map(|found| found.outcome) {
             Ok(Outcome::Clean | Outcome::TornTail { .. }) => {
-                let was_damaged = self.known.rebuild.is_some();
-                was_damaged.then(|| {
-                    "this member was waiting to be rebuilt, so an earlier start may have truncated the log"
-                        .to_owned()
-                })
+                let text = "this member was waiting to be rebuilt, so an earlier start may have truncated the log";
+                self.known
+                    .rebuild
+                    .as_ref()
+                    .map(|_| at_the_end(text.to_owned()))
             }
-            Ok(Outcome::Corrupt(damage)) => Some(damage.to_string()),
-            Err(error) => Some(error.to_string()),
+            Ok(Outcome::Corrupt(damage)) => Some((damage.index, damage.to_string())),
+            Err(error) => Some(at_the_end(error.to_string())),
         }
     }
 

@@ -40,7 +40,7 @@ func outgrown(t *testing.T) (*member.Member, clientv3.LeaseID) {
 	member.Must(client.Put(ctx, "large", "", clientv3.WithLease(lease)))
 	member.Must(client.Compact(ctx, member.Must(client.Put(ctx, "gone", "")).Header.Revision))
 	putKeys(0, salvageKeys/2)
-	m.Checkpoint(t)
+	prints(t, "Snapshot saved", m.Kind.Binary, "ctl", "snapshot", "save", t.TempDir()+"/db", "--shard=0", "--endpoints", m.Address)
 	putKeys(salvageKeys/2, salvageKeys)
 	member.Must(client.Delete(ctx, "gone"))
 	member.Must(client.Put(ctx, "a/k", "v", clientv3.WithLease(lease)))
@@ -68,7 +68,7 @@ func TestSalvage(t *testing.T) {
 	}{
 		{"flipped bit", checkpoint, "none is known to be lost", func(file []byte) { file[3*blockBytes+77] ^= 4 }, 0, 0},
 		{"lost block", checkpoint, "blocks of 64 KiB: 1", func(file []byte) { clear(file[3*blockBytes:][:4096]) }, 60, 64},
-		{"first block", checkpoint, "authentication is off", func(file []byte) { clear(file[:4096]) }, 55, 64},
+		{"first block", checkpoint, "root has the new password in", func(file []byte) { clear(file[:4096]) }, 55, 64},
 		{"commit", segment, "of the log", func(file []byte) { file[bytes.Index(file, []byte(salvageValue(777)))] ^= 1 }, 1, 1},
 	} {
 		t.Run(test.name, func(t *testing.T) {
@@ -87,11 +87,14 @@ func TestSalvage(t *testing.T) {
 				t.Error("the damaged file has changed")
 			}
 			client, ctx := connect(t, m)
-			hasUsers := test.name != "first block"
+			failsWith(t, rpctypes.ErrUserEmpty.Error(), errorOf(client.Get(ctx, "gone")))
+			hasUsers, password := test.name != "first block", "secret"
+			if !hasUsers {
+				password = strings.TrimSpace(string(member.Must(os.ReadFile(m.DataDir + "/root-password"))))
+			}
+			client = member.Must(clientv3.New(clientv3.Config{Endpoints: []string{m.Address}, Username: "root", Password: password}))
+			defer client.Close()
 			if hasUsers {
-				failsWith(t, rpctypes.ErrUserEmpty.Error(), errorOf(client.Get(ctx, "gone")))
-				client = member.Must(clientv3.New(clientv3.Config{Endpoints: []string{m.Address}, Username: "root", Password: "secret"}))
-				defer client.Close()
 				if keys := member.Must(client.TimeToLive(ctx, lease, clientv3.WithAttachedKeys())); keys.GrantedTTL != 600 || len(keys.Keys) != 2 {
 					t.Errorf("lease: %v", keys)
 				}
@@ -111,7 +114,7 @@ func TestSalvage(t *testing.T) {
 			last := found.Kvs[len(found.Kvs)-1].ModRevision
 			failsWith(t, "compacted", errorOf(client.Get(ctx, "gone", clientv3.WithRev(last))))
 			member.Must(client.Put(ctx, "new", ""))
-			member.Must(client.HashKV(ctx, m.Address, 0))
+			prints(t, m.Address, m.Kind.Binary, "ctl", "endpoint", "hashkv", "--endpoints", m.Address, "--user=root:"+password)
 		})
 	}
 }
@@ -132,12 +135,12 @@ func TestSalvageWithoutParts(t *testing.T) {
 	}
 	aside := t.TempDir() + "/checkpoint"
 	member.Must(0, os.Rename(checkpoint, aside))
-	salvage("entries 1 to", "the user root", "authentication is off", "keys        1001; keys, leases")
+	salvage("entries 1 to", "root has the new password in", "authentication is on", "keys        1001; keys, leases")
 	member.Must(0, os.Rename(aside, checkpoint))
 	segment := old.DataDir + "/shard-0/wal/0000000000000002.wal"
 	end := bytes.Index(member.Must(os.ReadFile(segment)), []byte(salvageValue(777)))
 	member.Must(0, os.Truncate(segment, int64(end)))
-	salvage("LOST        a part of the log", "keys        779;")
+	salvage("LOST        a part of the log", "authentication is on", "keys        779;")
 	member.Must(0, os.RemoveAll(old.DataDir+"/shard-0/wal"))
-	salvage("is missing, or belongs", "keys        502;")
+	salvage("is missing, or belongs", "authentication is on", "keys        502;")
 }
