@@ -8,27 +8,15 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use kontiki_engine::base::checksum::Crc32c;
 use kontiki_etcd::backup::bbolt::FileError;
+use kontiki_etcd::backup::import::{ImportError, compacted};
 use kontiki_etcd::backup::part::Part;
 use kontiki_etcd::backup::records::{Record, RecordKey};
 use kontiki_node::datadir::checkpoint::PacedFile;
+use kontiki_node::server::check_saved_digest;
 
 use crate::changes::snapshot::{Database, open_database};
 use crate::ctl::output::{Printer, Table, fields, json, size};
 use crate::terminal::failure::{Failure, Outcome};
-
-/// Buckets of etcd, in the order of a file.
-const BUCKETS: [&str; 10] = [
-    "alarm",
-    "auth",
-    "authRoles",
-    "authUsers",
-    "cluster",
-    "key",
-    "lease",
-    "members",
-    "members_removed",
-    "meta",
-];
 
 #[derive(Args)]
 pub(crate) struct HashKv {
@@ -139,21 +127,16 @@ impl Index {
         let mut index = Index {
             live: BTreeMap::new(),
             last_revision: 0,
-            compacted: -1,
+            compacted: compacted(database).map_err(Failure::error)?,
             storage_version: String::new(),
         };
         database.bucket("meta", &mut |key, value| -> Outcome {
-            match key {
-                b"storageVersion" => index.storage_version = String::from_utf8_lossy(value).into(),
-                b"finishedCompactRev" | b"scheduledCompactRev" => {
-                    let place = RecordKey::parse(value).ok_or_else(damaged)?;
-                    index.compacted = index.compacted.max(place.revision.main);
-                }
-                _ => {}
+            if key == b"storageVersion" {
+                index.storage_version = String::from_utf8_lossy(value).into();
             }
             Ok(())
         })?;
-        database.bucket("key", &mut |key, value| -> Outcome {
+        let has_keys = database.bucket("key", &mut |key, value| -> Outcome {
             let (place, record) = RecordKey::parse(key)
                 .zip(Record::parse(value))
                 .ok_or_else(damaged)?;
@@ -168,7 +151,9 @@ impl Index {
             }
             Ok(())
         })?;
-        Ok(index)
+        has_keys
+            .then_some(index)
+            .ok_or_else(|| Failure::error(ImportError::NoBucket("key")))
     }
 
     /// Hashes the versions up to the revision of this index, by the rules in [`kontiki_etcd::backup::hash`].
@@ -203,26 +188,24 @@ impl From<FileError> for Failure {
 
 fn hash_buckets(database: &Database<'_>) -> Outcome<u32> {
     let mut crc = Crc32c::new();
-    for name in BUCKETS {
-        // The name counts once, before the content, and only if the bucket exists.
-        let mut name_left = name.as_bytes();
-        let exists = database.bucket(name, &mut |key, value| -> Outcome {
-            crc.update(std::mem::take(&mut name_left));
+    for name in database.bucket_names()? {
+        crc.update(name.as_bytes());
+        database.bucket(&name, &mut |key, value| -> Outcome {
             crc.update(key);
             crc.update(value);
             Ok(())
         })?;
-        if exists {
-            crc.update(name_left);
-        }
     }
     Ok(crc.finish())
 }
 
+/// Opens a file, and verifies its digest.
 fn open(path: &Path) -> Outcome<PacedFile> {
-    File::open(path)
-        .map(PacedFile)
-        .map_err(super::snapshot::file_error(path))
+    let file = PacedFile(File::open(path).map_err(super::snapshot::file_error(path))?);
+    // A foreign or truncated file has a clearer error than a mismatch.
+    open_database(&file)?;
+    check_saved_digest(&file, path).map_err(Failure::error)?;
+    Ok(file)
 }
 
 fn damaged() -> Failure {
