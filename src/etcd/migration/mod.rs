@@ -10,6 +10,7 @@
 
 mod replay;
 pub mod snap;
+pub mod v2;
 pub mod wal;
 
 use kontiki_engine::base::{Index, MemberId, Term};
@@ -23,6 +24,7 @@ use crate::api::pb::etcdserverpb::{AlarmMember, AlarmType};
 use crate::backup::ReadAt;
 use crate::backup::bbolt::{File, FileError};
 use crate::backup::import::{ImportError, damaged, import};
+use crate::backup::part::Part;
 
 /// etcd's data cannot be converted.
 #[derive(Debug, thiserror::Error)]
@@ -46,6 +48,9 @@ pub enum MigrationError {
         "etcd has raised a CORRUPT alarm. Restore a snapshot into a new directory with `kontiki restore`"
     )]
     CorruptAlarm,
+    /// etcd's `etcdutl` has restored the snapshot of one shard, and no etcd has run on it.
+    #[error("{0}. To restore this shard alone, run `kontiki restore` on its snapshot with --shard {shard}", shard = .0.shard)]
+    OneShard(Part),
     #[error(
         "etcd was not stopped cleanly, and entry {index} of its WAL is {kind}, which only etcd can apply. Start etcd \
          once, with etcd's own program, wait until it is healthy, write one key if it is older than 3.5, stop \
@@ -78,6 +83,8 @@ pub struct Database<'a, R: ?Sized> {
     members: Vec<MemberId>,
     /// Index of the last entry whose effects the database has: etcd's consistent index.
     pub applied: u64,
+    /// False from etcd 3.6 on, which has no v2 API. Only these versions store a storage version.
+    pub may_have_v2_keys: bool,
     has_alarm: bool,
 }
 
@@ -88,6 +95,9 @@ impl<'a, R: ReadAt + ?Sized> Database<'a, R> {
     /// [`MigrationError`].
     pub fn open(source: &'a R, size_bytes: u64) -> Result<Database<'a, R>, MigrationError> {
         let file = File::open(source, size_bytes)?;
+        if let Some(part) = Part::of(&file)? {
+            return Err(MigrationError::OneShard(part));
+        }
         let mut members = Vec::new();
         file.bucket("members", &mut |key, _| {
             let id = str::from_utf8(key).ok();
@@ -95,8 +105,9 @@ impl<'a, R: ReadAt + ?Sized> Database<'a, R> {
             members.push(MemberId(id.ok_or_else(|| damaged("members", key))?));
             Ok::<_, ImportError>(())
         })?;
-        let mut applied = 0;
+        let (mut applied, mut may_have_v2_keys) = (0, true);
         file.bucket("meta", &mut |key, value| {
+            may_have_v2_keys &= key != b"storageVersion";
             if key == b"consistent_index" {
                 applied = u64::from_be_bytes(value.try_into().map_err(|_| damaged("meta", key))?);
             }
@@ -115,6 +126,7 @@ impl<'a, R: ReadAt + ?Sized> Database<'a, R> {
             file,
             members,
             applied,
+            may_have_v2_keys,
             has_alarm,
         })
     }

@@ -1,4 +1,4 @@
-//! Reads the members from a file `member/snap/*.snap`: the Raft snapshot that etcd starts from.
+//! Reads a file `member/snap/*.snap`: the Raft snapshot that etcd starts from.
 //!
 //! Up to 3.5.25, a restore leaves the records of the old cluster's members in the database. It also writes such a file,
 //! which names only the new ones.
@@ -31,6 +31,8 @@ struct File {
 
 #[derive(Message)]
 struct Snapshot {
+    #[prost(bytes = "bytes", tag = "1")]
+    v2_store: Bytes,
     #[prost(message, optional, tag = "2")]
     metadata: Option<Metadata>,
 }
@@ -57,13 +59,23 @@ impl Configuration {
     /// Parses a file. None if it is damaged.
     #[must_use]
     pub fn parse(file: Bytes) -> Option<Configuration> {
-        let file = File::decode(file).ok();
-        let file = file.filter(|file| continue_crc(0, &file.data) == file.crc)?;
-        let Metadata { state, index } = Snapshot::decode(file.data).ok()?.metadata?;
+        let Metadata { state, index } = open(file)?.metadata?;
         let state = state.filter(|state| !state.voters.is_empty())?;
         let members = [state.voters, state.learners, state.outgoing_voters].concat();
         Some(Configuration { index, members })
     }
+}
+
+/// Returns the index of a file, and its v2 store in JSON. None if it is damaged.
+pub(super) fn v2_store(file: Bytes) -> Option<(u64, Bytes)> {
+    let snapshot = open(file)?;
+    Some((snapshot.metadata?.index, snapshot.v2_store))
+}
+
+fn open(file: Bytes) -> Option<Snapshot> {
+    let file = File::decode(file).ok();
+    let file = file.filter(|file| continue_crc(0, &file.data) == file.crc)?;
+    Snapshot::decode(file.data).ok()
 }
 
 #[cfg(test)]

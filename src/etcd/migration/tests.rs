@@ -125,6 +125,7 @@ fn stale_member_records() {
             member: MemberId(1),
             term: 1,
             unapplied: Vec::new(),
+            v2_requests: Vec::new(),
             changed_members: changed.iter().copied().collect(),
         };
         let configuration = configured.map(|members| Configuration {

@@ -16,6 +16,7 @@ use kontiki_engine::base::limits::MIB;
 use kontiki_engine::base::{ClusterId, MemberId};
 use prost::Message;
 
+use super::v2;
 use crate::backup::records::{Field, next_field};
 
 /// Largest file. etcd begins a new one after 64 MB, between two batches of entries.
@@ -99,6 +100,8 @@ pub struct Log {
     pub unapplied: Vec<Entry>,
     /// Members that the entries after the reader's `since` have changed, or tried to.
     pub changed_members: BTreeSet<u64>,
+    /// Requests for the v2 tree after the reader's `since`, each with its index.
+    pub(super) v2_requests: Vec<(u64, v2::Request)>,
 }
 
 /// Reader of the files of one log, in their order.
@@ -107,13 +110,15 @@ pub struct Reader {
     applied: u64,
     since: u64,
     changed_members: BTreeSet<u64>,
+    v2_requests: Vec<(u64, v2::Request)>,
     /// None before the first record.
     crc: Option<u32>,
     metadata: Option<Metadata>,
     state: HardState,
     last_index: u64,
     unapplied: Vec<Entry>,
-    unapplied_bytes: u64,
+    /// Memory of `unapplied` and `v2_requests`.
+    kept_bytes: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -154,7 +159,7 @@ struct Record<'a> {
 
 impl Reader {
     /// Returns a reader for a database that has the entries up to `applied`, and the files to read. It notes the changes
-    /// of members after the index `since`.
+    /// of members and of the v2 tree after the index `since`.
     ///
     /// # Errors
     /// A file is missing.
@@ -237,6 +242,7 @@ impl Reader {
             term: self.state.term.max(last_term).min(NUMBER_MAX),
             unapplied: self.unapplied,
             changed_members: self.changed_members,
+            v2_requests: self.v2_requests,
         })
     }
 
@@ -315,12 +321,22 @@ impl Reader {
             .unapplied
             .partition_point(|old| old.index < entry.index);
         self.unapplied.truncate(kept);
+        let kept = self
+            .v2_requests
+            .partition_point(|(index, _)| *index < entry.index);
+        self.v2_requests.truncate(kept);
+        if entry.index > self.since
+            && let Some(request) = v2::Request::of(&entry)
+        {
+            self.kept_bytes += (size_of::<(u64, v2::Request)>() + request.encoded_len()) as u64;
+            self.v2_requests.push((entry.index, request));
+        }
         if entry.index > self.applied {
-            self.unapplied_bytes += (size_of::<Entry>() + entry.data.len()) as u64;
-            if self.unapplied_bytes > UNAPPLIED_BYTES_MAX {
-                return Err(WalError::TooLarge);
-            }
+            self.kept_bytes += (size_of::<Entry>() + entry.data.len()) as u64;
             self.unapplied.push(entry);
+        }
+        if self.kept_bytes > UNAPPLIED_BYTES_MAX {
+            return Err(WalError::TooLarge);
         }
         Ok(())
     }

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use kontiki_engine::base::ShardId;
 use kontiki_engine::shard::Prefixes;
 use kontiki_etcd::migration::snap::Configuration;
+use kontiki_etcd::migration::v2::V2Tree;
 use kontiki_etcd::migration::wal::{self, FileName, Log, Reader, WalError};
 use kontiki_etcd::migration::{Database, MigrationError};
 use rustix::fs::FlockOperation;
@@ -23,7 +24,6 @@ use crate::datadir::checkpoint::PacedFile;
 use crate::datadir::directory::{
     DataDirectory, DirectoryError, exists, files_in, lock_file, permission, remove_directory,
 };
-use crate::datadir::identity;
 use crate::datadir::imported::{self, ETCD_DATABASE, ETCD_FILES, ETCD_WAL, EtcdData};
 use crate::datadir::marks::Mark;
 use crate::io::heap;
@@ -31,6 +31,23 @@ use crate::io::heap;
 /// etcd's data was not imported. Its files are unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
+    #[error(
+        "{}: there is no data of etcd to import. Set --data-dir to the directory that has `member`, and check that its \
+         disk is mounted. To start an empty cluster, remove the flag",
+        .0.display()
+    )]
+    NoData(PathBuf),
+    #[error(
+        "etcd has v2 keys, which cannot be imported, such as {0:?}. Start once without --enable-v2, which imports the v3 \
+         data. Then copy the v2 keys with `kontiki ctl copy-v2`, from an etcd that runs on a copy of its directory"
+    )]
+    V2Keys(String),
+    #[error(
+        "{}: this Raft snapshot is damaged, so etcd's v2 keys are unknown. Start once without --enable-v2, which imports \
+         the v3 data",
+        .0.display()
+    )]
+    V2Unknown(PathBuf),
     #[error("{}: etcd is running on this directory: stop it first", .0.display())]
     Running(PathBuf),
     #[error("{}: {source}", path.display())]
@@ -67,9 +84,6 @@ pub(crate) fn import_etcd_data(config: &Config) -> Result<(), ImportError> {
     let home = config.data_dir.as_path();
     let directory = DataDirectory::open_with_etcd_data(home)?;
     let found = imported::examine(home)?;
-    if found == EtcdData::Settled && !identity::exists(home) {
-        tracing::warn!(data_dir = %home.display(), "--import-etcd-data found no data of etcd: check --data-dir");
-    }
     if matches!(found, EtcdData::Settled | EtcdData::Conflicting) {
         return Ok(());
     }
@@ -88,9 +102,14 @@ pub(crate) fn import_etcd_data(config: &Config) -> Result<(), ImportError> {
         source,
     };
     let database = Database::open(&file, size_bytes).map_err(invalid)?;
+    let snapshots = path.with_file_name(".");
+    if config.flags.is_on("enable-v2") && database.may_have_v2_keys {
+        reject_v2_keys(config, &snapshots, database.applied)?;
+    }
     let (mut log, mut configuration) = (read_wal(config, database.applied, None)?, None);
     if !database.lists_only(log.member) {
-        configuration = read_configuration(&path.with_file_name("."))?;
+        let newest = read_newest_snapshot(&snapshots)?;
+        configuration = newest.and_then(|(_, bytes)| Configuration::parse(bytes.into()));
     }
     if let Some(configuration) = &configuration {
         log = read_wal(config, database.applied, Some(configuration.index))?;
@@ -112,11 +131,6 @@ pub(crate) fn import_etcd_data(config: &Config) -> Result<(), ImportError> {
     .make(&directory, vec![state])?;
     Mark::RESTORED.remove(home)?;
     imported::finish(home)?;
-    if config.flags.is_on("enable-v2") {
-        tracing::warn!(
-            "etcd's v2 keys are not imported: copy them from a running etcd with `kontiki ctl copy-v2`"
-        );
-    }
     tracing::warn!(
         revision,
         entries_from_wal = log.unapplied.len(),
@@ -142,12 +156,25 @@ fn check_flags(config: &Config) -> Result<(), ImportError> {
     Ok(())
 }
 
-/// Reads the members from etcd's newest Raft snapshot. None if there is no intact one.
-fn read_configuration(directory: &Path) -> Result<Option<Configuration>, ImportError> {
+/// Fails unless etcd's v2 tree is empty. That tree is in the newest Raft snapshot, and in the WAL after it.
+fn reject_v2_keys(config: &Config, snapshots: &Path, applied: u64) -> Result<(), ImportError> {
+    let mut tree = V2Tree::default();
+    if let Some((path, bytes)) = read_newest_snapshot(snapshots)? {
+        tree = V2Tree::parse(bytes.into()).ok_or(ImportError::V2Unknown(path))?;
+    }
+    let log = read_wal(config, applied, Some(tree.index))?;
+    match tree.first_path_after(&log) {
+        Some(path) => Err(ImportError::V2Keys(path)),
+        None => Ok(()),
+    }
+}
+
+/// Returns the path and the content of etcd's newest Raft snapshot.
+fn read_newest_snapshot(directory: &Path) -> Result<Option<(PathBuf, Vec<u8>)>, ImportError> {
     let mut files = files_in(directory)?.into_iter();
     let newest = files.rfind(|path| path.extension().is_some_and(|end| end == "snap"));
     let bytes = newest.as_deref().map(read_file).transpose()?;
-    Ok(bytes.and_then(|bytes| Configuration::parse(bytes.into())))
+    Ok(newest.zip(bytes))
 }
 
 fn read_file(path: &Path) -> Result<Vec<u8>, ImportError> {

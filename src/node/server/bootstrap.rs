@@ -19,8 +19,8 @@ use crate::datadir::identity::{self, FirstMember, Identity};
 use crate::datadir::marks::Mark;
 use crate::datadir::restored;
 use crate::datadir::survey::segment_files;
-use crate::offline::POINT_DIRECTORY;
 use crate::offline::origin::Origin;
+use crate::offline::{ImportError, POINT_DIRECTORY};
 use crate::tls::Tls;
 use crate::transport::join::ListedMember;
 
@@ -53,6 +53,10 @@ pub(super) fn load_or_create_identity(
     if has_checkpoint(directory)? {
         let directory = directory.path().to_path_buf();
         return Err(ServerError::CheckpointWithoutIdentity { directory });
+    }
+    // A member that joins gets its data from the others.
+    if config.flags.is_on("import-etcd-data") && config.initial.state == ClusterState::New {
+        return Err(Box::new(ImportError::NoData(directory.path().to_path_buf())).into());
     }
     let founding = match &config.initial.discovery {
         Some(discovery) => discover(discovery, config).map_err(Box::new)?,

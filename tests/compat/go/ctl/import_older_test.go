@@ -1,7 +1,10 @@
 package ctl
 
 import (
+	"errors"
+	"net/http"
 	"slices"
+	"strings"
 	"testing"
 
 	"kontiki/tests/member"
@@ -37,6 +40,55 @@ func TestImportOfRestoredEtcd(t *testing.T) {
 	addLearner(etcd)
 	etcd.Stop(t)
 	refused(t, "has 2 members", etcd.DataDir, importFlag)
+}
+
+// TestImportWithV2: v2 keys are refused if the member is to serve them, whether they are in the WAL or in a Raft snapshot. A
+// tree that is empty, also after deletions and expiries, is no obstacle.
+func TestImportWithV2(t *testing.T) {
+	own, v2 := subject(t), "--enable-v2"
+	for _, count := range []string{"100000", "1"} {
+		t.Run("snapshot-count="+count, func(t *testing.T) {
+			etcd := member.Start(t, member.Older(t), member.Options{Flags: []string{v2, "--snapshot-count=" + count}})
+			send := func(lines ...string) {
+				for _, line := range lines {
+					method, path, _ := strings.Cut(line, " ")
+					request := member.Must(http.NewRequest(method, etcd.URL()+"/v2/keys"+path, nil))
+					member.Must(0, member.Must(http.DefaultClient.Do(request)).Body.Close())
+				}
+				for range 3 {
+					ctl(t, "", "--endpoints", etcd.Address, "put", "k", "of etcd")
+				}
+				etcd.Stop(t)
+			}
+			imports := func(flags ...string) {
+				m := startOn(t, own, copyOf(t, etcd.DataDir), flags...)
+				contains(t, ctl(t, "", "--endpoints", m.Address, "get", "k"), "of etcd")
+				m.Stop(t)
+			}
+			send()
+			imports(importFlag, v2)
+			etcd.Restart(t)
+			// The deletions fail.
+			send("PUT /service/leader?value=a", "DELETE /service", "PUT /token?value=a", "DELETE /token?prevValue=b")
+			refused(t, `such as "/service"`, etcd.DataDir, importFlag, v2)
+			imports(importFlag)
+			etcd.Restart(t)
+			send("DELETE /service?recursive=true")
+			refused(t, `such as "/token"`, etcd.DataDir, importFlag, v2)
+			etcd.Restart(t)
+			member.Must(0, member.Must(http.DefaultClient.Do(member.Must(http.NewRequest("PUT", etcd.URL()+"/v2/keys/lock?ttl=1", nil)))).Body.Close())
+			member.Await(t, func() error {
+				response := member.Must(http.Get(etcd.URL() + "/v2/keys/lock"))
+				defer response.Body.Close()
+				if response.StatusCode != http.StatusNotFound {
+					return errors.New("the key has not expired")
+				}
+				return nil
+			})
+			send("DELETE /token")
+			imports(importFlag, v2)
+		})
+	}
 }
 
 // TestImportOfEntriesWithoutEffect: even after a clean stop, the database of etcd 3.4 does not count its last entries if they
