@@ -26,7 +26,7 @@ func lacks(t *testing.T, text string, parts ...string) {
 	}
 }
 
-// TestIncompleteSnapshots: the server and the tools warn about a snapshot without the other shards, and about one of a member
+// TestIncompleteSnapshots: a restore rejects a snapshot without the other shards, and the tools warn about one of a member
 // without a leader. They are silent about a complete backup.
 func TestIncompleteSnapshots(t *testing.T) {
 	own, directory := subject(t), t.TempDir()
@@ -40,17 +40,19 @@ func TestIncompleteSnapshots(t *testing.T) {
 	m.AwaitLog(t, "successfully sent database snapshot", func() {})
 	lacks(t, m.Log(), lacksShards, lacksWrites)
 
-	file := save(t, m)
-	m.AwaitLog(t, lacksShards, func() {})
+	file := path("root.db")
+	ctl(t, "", "--endpoints", m.Address, "snapshot", "save", file, "--shard=0")
 	contains(t, ctl(t, "", "snapshot", "status", file), lacksShards)
-	contains(t, execute(t, "", own.Binary, "restore", file, "--data-dir", path("2")), lacksShards, "shard 0 of a cluster with 2", `Missing: shard 1 ("a/").`)
-	contains(t, ctl(t, "", "snapshot", "restore", path("whole/shard-1.db"), "--data-dir", path("3")), "only shard 1", "Missing: shard 0 (all keys")
+	execute(t, `shard 0 of a cluster with 2 shards. Missing: shard 1 ("a/").`, own.Binary, "restore", file, "--data-dir", path("2"))
+	ctl(t, "Missing: shard 0 (all keys", "snapshot", "restore", path("whole/shard-1.db"), "--data-dir", path("3"))
+	execute(t, "", member.Etcdutl(t), "snapshot", "restore", file, "--data-dir", path("4"))
+	refused(t, lacksShards, path("4"), importFlag)
 	etcd := member.Start(t, member.Newest(t), restored(t, member.Newest(t), file))
 	lacks(t, ctl(t, "", "snapshot", "status", save(t, etcd)), "Warning")
 
 	members[1].Kill(t)
 	awaitOutput(t, "no leader", "--endpoints", m.Address, "endpoint", "status")
-	contains(t, ctl(t, "", "--endpoints", m.Address, "snapshot", "save", path("alone.db")), lacksWrites, lacksShards, "Snapshot saved")
+	contains(t, ctl(t, "", "--endpoints", m.Address, "snapshot", "save", path("alone.db"), "--shard=0"), lacksWrites, "Snapshot saved")
 	m.AwaitLog(t, lacksWrites, func() {})
 	contains(t, ctl(t, "", "--endpoints", m.Address, "backup", path("alone")), lacksWrites, "Backup saved")
 }
@@ -69,7 +71,7 @@ func TestBackupOfStoppedMember(t *testing.T) {
 	lease := member.Must(client.Grant(ctx, 3600)).ID
 	member.Must(client.Put(ctx, "k", "first"))
 	// The rest is in the log only.
-	save(t, m)
+	ctl(t, "", "--endpoints", m.Address, "snapshot", "save", backup+".db", "--shard=0")
 	member.Must(client.Put(ctx, "k", "second"))
 	member.Must(client.Put(ctx, "a/k", "leased", clientv3.WithLease(lease)))
 	ctl(t, "", "--endpoints", m.Address, "user", "add", "root:secret")

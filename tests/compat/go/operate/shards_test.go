@@ -286,7 +286,10 @@ func TestShardsAreBackedUp(t *testing.T) {
 	lease := member.Must(client.Grant(ctx, 600)).ID
 	putEverywhere(t, source, "v", clientv3.WithLease(lease))
 	prints(t, "b/", program, "ctl", "shards", "--endpoints", source.Address)
-	prints(t, "lacks the keys", program, "ctl", "snapshot", "save", backup+".db", "--endpoints", source.Address)
+	failsWith(t, "`kontiki backup` saves all", errorOf(client.HashKV(ctx, source.Address, 0)))
+	if out, err := output(t, member.Etcdctls(t)[0], "--endpoints", source.Address, "snapshot", "save", backup+".db"); err == nil || !strings.Contains(out, "`kontiki backup` saves all") {
+		t.Errorf("a snapshot without a shard: %v: %s", err, out)
+	}
 	prints(t, "Backup saved", program, "backup", backup, "--endpoints", source.Address)
 	restored := member.Start(t, source.Kind, member.Options{Prepare: func(directory string, cluster []string) {
 		member.Must(exec.Command(program, append([]string{"restore", backup, "--data-dir", directory}, cluster...)...).Output())
@@ -364,11 +367,9 @@ func TestShardsWarnOfPartialCalls(t *testing.T) {
 		failsWith(t, "future revision", errorOf(client.Compact(ctx, 100)))
 
 		member.Must(client.Compact(ctx, next-1))
-		member.Must(client.HashKV(ctx, m.Address, 0))
 		<-client.Watch(ctx, "a/k", clientv3.WithRev(next+1), clientv3.WithCreatedNotify())
-		prints(t, "Snapshot saved", member.Etcdctls(t)[0], "--endpoints", m.Address, "snapshot", "save", home+"/stock")
 	}
-	for _, warning := range []string{"a snapshot has covered", "a hash has covered", "a compaction has named", "a watch has started"} {
+	for _, warning := range []string{"a compaction has named", "a watch has started"} {
 		m.AwaitLog(t, warning, func() {})
 		if out := run(m, "ctl explain"); !regexp.MustCompile("warning: " + warning + `.*\(1 since`).MatchString(out) {
 			t.Errorf("want %q once:\n%s", warning, out)
