@@ -70,7 +70,8 @@ func TestRunbookUnderEtcdNames(t *testing.T) {
 	for i, programs := range []string{filepath.Dir(member.Etcdutl(t)), links(t, own.Binary)} {
 		script := exec.Command("timeout", "120", "sh", "-ec", runbook)
 		script.Dir = t.TempDir()
-		script.Env = []string{"PATH=" + programs + ":" + os.Getenv("PATH"), "SNAPSHOT=" + snapshot,
+		// etcd's hashkv writes to its file, which makes the digest wrong.
+		script.Env = []string{"PATH=" + programs + ":" + os.Getenv("PATH"), "SNAPSHOT=" + copyOf(t, snapshot),
 			"ETCDCTL_ENDPOINTS=" + member.FreeAddress(t), "PEER=" + member.FreeAddress(t)}
 		out, err := script.Output()
 		if printed[i] = string(out); err != nil {

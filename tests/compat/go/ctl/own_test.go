@@ -149,7 +149,11 @@ func TestCtlSnapshots(t *testing.T) {
 		}})
 		contains(t, ctl(t, "", "--endpoints", restored.Address, "get", "a"), "kept")
 		for _, one := range inFormats([]string{"simple", "table", "fields", "json"}, "snapshot status", "hashkv", "hashkv --rev 6") {
-			sameOutput(t, member.Etcdutl(t), append(one.arguments, file)...)
+			// etcd's hashkv writes to its file, which makes the digest wrong.
+			theirs := execute(t, "", member.Etcdutl(t), append(one.arguments, copyOf(t, file))...)
+			if ours := ctl(t, "", append(one.arguments, file)...); theirs != ours {
+				t.Errorf("%v:\n%s\nkontiki ctl:\n%s", one.arguments, theirs, ours)
+			}
 		}
 		ctl(t, "compacted", "hashkv", "--rev=2", file)
 		ctl(t, "future", "hashkv", "--rev=99", file)

@@ -77,6 +77,8 @@ func TestFlagPositions(t *testing.T) {
 
 	file := save(t, m)
 	inEveryPosition(t, etcdutl, "snapshot restore "+file, "--data-dir restore", "--bump-revision 1_000 --mark-compacted=true")
+	// etcd's hashkv writes to its file, which would make a digest wrong.
+	execute(t, "", "truncate", "--size=-32", file)
 	inEveryPosition(t, etcdutl, "hashkv "+file, "--rev 2", "-w json")
 
 	_, port, _ := strings.Cut(m.Address, ":")
