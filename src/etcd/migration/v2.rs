@@ -105,6 +105,11 @@ impl V2Tree {
         let mut levels = path.split('/').skip(1);
         let name = levels.next().unwrap_or_default();
         let is_below = levels.next().is_some() || request.method == "POST";
+        let has_condition = request.previous_index != 0 || !request.previous_value.is_empty();
+        let is_file = self
+            .names
+            .get(name)
+            .is_some_and(|node| !node.may_be_directory);
         match request.method.as_str() {
             "PUT" | "POST" => {
                 let node = self.names.entry(name.to_owned()).or_default();
@@ -116,19 +121,8 @@ impl V2Tree {
                     i64::MAX
                 });
             }
-            "DELETE"
-                if !is_below
-                    && request.previous_index == 0
-                    && request.previous_value.is_empty() =>
-            {
-                if request.is_recursive
-                    || self
-                        .names
-                        .get(name)
-                        .is_some_and(|node| !node.may_be_directory)
-                {
-                    self.names.remove(name);
-                }
+            "DELETE" if !is_below && !has_condition && (is_file || request.is_recursive) => {
+                self.names.remove(name);
             }
             _ => {}
         }
