@@ -93,7 +93,7 @@ fn three_members() {
             all.bad_checkpoints > 5 && all.unreadable > 3,
             all.greetings_refused > 5,
             all.stops > 10 && all.upgrades > 2,
-            all.disarms > 0 && all.scrub_findings > 2,
+            all.scrub_findings > 2,
             all.durable_notices > 100,
             all.heap_passes > 20,
             all.appends_held > 100 && all.auth_changes > 100,
@@ -107,6 +107,22 @@ fn three_members() {
             all.connected_requests > 1_000 && all.session_renewals > 50,
         ]
     });
+}
+
+/// Goal: three members reach their quota under faults, and the operator disarms the alarm.
+#[test]
+fn quota_is_reached() {
+    let options = |seed| Options {
+        members: 3,
+        faults_for: Duration::from_mins(3),
+        ..Options::of_seed(seed)
+    };
+    let has_quota = |options: &Options| {
+        let limit = options.conditions().setup.limit;
+        limit.is_some_and(|limit| !limit.is_budget)
+    };
+    let nth = |n: u64| (1..).map(options).filter(has_quota).nth(n as usize - 1);
+    run_until(|n| nth(n).expect("a seed"), |all| [all.disarms > 0]);
 }
 
 /// Goal: under all faults, compare-and-swap of the v2 API is linearizable, no key expires early, and a waiter that resumes
