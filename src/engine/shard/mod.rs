@@ -428,7 +428,8 @@ impl Shard {
         self.state.cluster.tokens.tick(now, self.settings.token_ttl);
         if let Some(kept) = self.settings.auto_compaction {
             let revision = self.state.keyspace.committed_revision();
-            self.compactor.tick(kept, now, revision);
+            let leads = self.raft.role() == raft::Role::Leader;
+            self.compactor.tick(kept, now, revision, leads);
         }
         self.tick_sharding(now);
         self.tick_v2(now);

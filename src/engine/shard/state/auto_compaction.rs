@@ -1,7 +1,7 @@
 //! Automatic compaction of history, by time or by number of revisions, as etcd schedules it.
 //!
-//! Every member notes the revisions of the past, so that a new leader knows them. Only the leader compacts. After a restart a
-//! member has seen no past, and keeps history for one whole period more.
+//! Every member notes the revisions of the past, so that a new leader knows them. Only the leader compacts, and never as
+//! the direct result of a start or an election: clients resume their watches then, perhaps at an old revision.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -46,25 +46,27 @@ impl AutoCompactor {
     }
 
     /// Looks at the committed revision if it is time to.
-    pub(crate) fn tick(&mut self, kept: AutoCompaction, now: Instant, revision: i64) {
+    pub(crate) fn tick(&mut self, kept: AutoCompaction, now: Instant, revision: i64, leads: bool) {
+        self.due.take_if(|_| !leads);
         if self.next_look.is_some_and(|next| now < next) {
             return;
         }
-        let AutoCompaction::Period(period) = kept else {
-            self.next_look = Some(now + REVISIONS_INTERVAL);
-            if let AutoCompaction::Revisions(count) = kept {
-                self.due = Some(revision.saturating_sub(count));
+        let period = match kept {
+            AutoCompaction::Period(period) => period,
+            AutoCompaction::Revisions(count) => {
+                let has_waited = self.next_look.replace(now + REVISIONS_INTERVAL).is_some();
+                self.due = (has_waited && leads).then(|| revision.saturating_sub(count));
+                return;
             }
-            return;
         };
         let interval = period.min(INTERVAL_MAX) / LOOKS;
         self.next_look = Some(now + interval);
         self.seen.push_back(revision);
-        self.looks += 1;
+        self.looks = self.looks.saturating_add(1);
         let looks_of_period = period.div_duration_f64(interval).round();
         if self.seen.len() as f64 > looks_of_period {
             let period_ago = self.seen.pop_front();
-            if self.looks > LOOKS {
+            if self.looks > LOOKS && leads {
                 self.looks = 1;
                 self.due = period_ago;
             }
@@ -93,16 +95,21 @@ impl Shard {
 
 #[cfg(test)]
 mod tests {
+    use std::ops::RangeInclusive;
+
     use super::*;
 
-    /// Revisions to which a member compacts within `span`, with the minute. Each minute has one revision.
-    fn compactions(kept: AutoCompaction, minutes: u64) -> Vec<(u64, i64)> {
+    /// Revisions to which a member compacts, with the minute. Each minute has one revision. The member
+    /// starts at minute zero, and is the leader in the minutes `leading`.
+    fn compactions(kept: AutoCompaction, leading: RangeInclusive<u64>) -> Vec<(u64, i64)> {
         let mut compactor = AutoCompactor::default();
         let mut compactions = Vec::new();
-        for minute in 0..=minutes {
+        for minute in 0..=*leading.end() {
             let now = Instant(0) + Duration::from_mins(minute);
-            compactor.tick(kept, now, 1 + minute.cast_signed());
-            compactions.extend(compactor.due.take().map(|revision| (minute, revision)));
+            let leads = leading.contains(&minute);
+            compactor.tick(kept, now, 1 + minute.cast_signed(), leads);
+            let due = compactor.due.take_if(|_| leads);
+            compactions.extend(due.map(|revision| (minute, revision)));
         }
         compactions
     }
@@ -112,17 +119,28 @@ mod tests {
     fn by_time() {
         let half_an_hour = AutoCompaction::Period(Duration::from_mins(30));
         let expected = [(30, 1), (60, 31), (90, 61)];
-        assert_eq!(compactions(half_an_hour, 100), expected);
+        assert_eq!(compactions(half_an_hour, 0..=100), expected);
         let two_hours = AutoCompaction::Period(Duration::from_hours(2));
         let expected = [(120, 1), (180, 61), (240, 121)];
-        assert_eq!(compactions(two_hours, 245), expected);
+        assert_eq!(compactions(two_hours, 0..=245), expected);
     }
 
-    /// Goal: the last revisions are kept, with a compaction every five minutes.
+    /// Goal: the last revisions are kept, with a compaction every five minutes, and none at the start.
     #[test]
     fn by_revisions() {
         let kept = AutoCompaction::Revisions(7);
-        let expected = [(0, -6), (5, -1), (10, 4)];
-        assert_eq!(compactions(kept, 12), expected);
+        let expected = [(5, -1), (10, 4)];
+        assert_eq!(compactions(kept, 0..=12), expected);
+    }
+
+    /// Goal: a new leader waits for its next look, although a compaction was due while it followed.
+    #[test]
+    fn not_at_an_election() {
+        assert_eq!(
+            compactions(AutoCompaction::Revisions(7), 11..=16),
+            [(15, 9)]
+        );
+        let half_an_hour = AutoCompaction::Period(Duration::from_mins(30));
+        assert_eq!(compactions(half_an_hour, 40..=72), [(42, 13), (72, 43)]);
     }
 }

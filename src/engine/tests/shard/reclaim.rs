@@ -426,7 +426,8 @@ fn sweep_overtakes_new_keys() {
     assert_eq!(driver.shard.keyspace().tally().swept, 3_999);
 }
 
-/// Goal: a leader compacts by itself, and keeps the history that it is told to keep.
+/// Goal: a leader compacts by itself, and keeps the history that it is told to keep. After a restart, clients have
+/// five minutes to resume their watches.
 #[test]
 fn automatic_compaction() {
     let mut settings = settings();
@@ -435,6 +436,7 @@ fn automatic_compaction() {
     for _ in 0..10 {
         driver.call(put("k", "v")).1.expect("a put");
     }
+    let mut driver = driver.crash();
     assert_eq!(driver.shard.keyspace().compacted_revision(), -1);
     driver.now = driver.now + Duration::from_mins(5);
     driver.tick();
