@@ -13,7 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use kontiki_engine::base::limits::PAGE_SIZE_BYTES;
 use kontiki_engine::base::{Index, Instant};
 use kontiki_engine::shard::held::Held;
-use kontiki_engine::wal::{Cut, Geometry, SegmentFile, SegmentSequence, UnreadablePages};
+use kontiki_engine::wal::{
+    CommitNote, Cut, Geometry, SegmentFile, SegmentSequence, UnreadablePages,
+};
 
 pub use self::checkpoints::CheckpointName;
 use self::loss::LostFiles;
@@ -46,6 +48,8 @@ pub struct Disk {
     recycled: Vec<Vec<u8>>,
     /// Whether the log ever had a segment; stored beside the log.
     has_begun: bool,
+    /// Note in the page cache, and the place of its commit.
+    note: Option<(CommitNote, Placed)>,
     /// Record of the state that the files have held.
     pub held: Held,
     /// Checkpoints by name. Of two at one index, the one that promises less is newer.
@@ -69,7 +73,7 @@ struct Write {
 }
 
 /// A synced write.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Placed {
     segment: SegmentSequence,
     offset: usize,
@@ -107,6 +111,7 @@ impl Disk {
             lost: None,
             recycled: Vec::new(),
             has_begun: false,
+            note: None,
             held: Held::default(),
             checkpoints: BTreeMap::new(),
             spoiled: None,
@@ -193,6 +198,15 @@ impl Disk {
         });
     }
 
+    /// Stores the note of the commit that was just synced.
+    pub fn store_note(&mut self, note: CommitNote) {
+        self.note = self.placed.last().map(|&placed| (note, placed));
+    }
+
+    pub fn note(&self) -> Option<CommitNote> {
+        self.note.map(|(note, _)| note)
+    }
+
     /// Writes into the page cache only.
     pub fn write_unsynced(&mut self, segment: SegmentSequence, offset: u64, bytes: &[u8]) {
         let offset = usize::try_from(offset).expect("an offset fits in an address");
@@ -216,9 +230,10 @@ impl Disk {
         }
     }
 
-    /// Cuts the power: unsynced writes are lost as `tear` says, and renames may be undone.
+    /// Cuts the power: unsynced writes are lost as `tear` says, the note may be lost, and renames may be undone.
     pub fn power_cut(&mut self, tear: Tear, dice: &mut Dice, now: Instant) {
         self.lose_renames(dice);
+        self.note.take_if(|_| dice.below(2) == 0);
         for write in std::mem::take(&mut self.unsynced) {
             self.tear(&write, tear, dice);
             self.placed.push(Placed {

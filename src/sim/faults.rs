@@ -1,7 +1,7 @@
 //! Faults, one at a time.
 //!
 //! The seed's weights choose them, and they strike any member. Damage to disks stays within the product's promise: one
-//! block at a time, and only blocks whose durability a later one proves.
+//! block at a time, and only blocks whose durability a later one or the note of the last commit proves.
 
 use std::time::Duration;
 
@@ -383,6 +383,12 @@ impl Cluster {
             self.statistics.unreadable += 1;
             let segment = segment.0;
             self.line(number, What::Unreadable { segment, offset });
+        } else if self.dice.below(2) == 0
+            && !member.known.just_cut
+            && member.disk.spoil_last_commit(damage, &mut self.dice)
+        {
+            self.statistics.last_commits_spoiled += 1;
+            self.line(number, What::Spoiled(damage));
         } else if member.disk.spoil(damage, before, &mut self.dice) {
             self.line(number, What::Spoiled(damage));
         } else {

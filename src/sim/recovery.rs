@@ -66,6 +66,7 @@ pub(super) fn recover(
         identity,
         segments: disk.listing(),
         has_begun: disk.has_begun(),
+        note: disk.note(),
     };
     let mut step = restart.begin(files, checkpoints);
     let log = loop {

@@ -100,6 +100,8 @@ statistics! {
     durable_notices,
     /// Torn tails that were cut at a start.
     torn_tails,
+    /// Commits that were damaged at a kill, before anything followed them.
+    last_commits_spoiled,
     /// Places of a log that became unreadable.
     unreadable,
     /// Damage that a member found when it started.

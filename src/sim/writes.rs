@@ -5,7 +5,7 @@ use std::time::Duration;
 use kontiki_engine::base::planted::Defect;
 use kontiki_engine::checkpoint::CheckpointId;
 use kontiki_engine::shard::event::{CheckpointEffect, Event, LogEffect};
-use kontiki_engine::wal::{PreparedSegment, SegmentSequence};
+use kontiki_engine::wal::{Commit, PreparedSegment, SegmentSequence};
 
 use super::checker::Verdict;
 use super::cluster::{Cluster, Next};
@@ -189,6 +189,12 @@ impl Cluster {
         };
         for (segment, offset, bytes) in job.writes() {
             member.disk.write_synced(segment, offset, &bytes, now);
+        }
+        if let Job::Commit(Commit {
+            note: Some(note), ..
+        }) = job
+        {
+            member.disk.store_note(note);
         }
         self.durable(number, job)
     }

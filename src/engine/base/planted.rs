@@ -24,6 +24,8 @@ pub enum Defect {
     SealOmitted,
     /// On a full disk the last commit stays without a seal.
     SealWithoutRoom,
+    /// The corruption of a synced last commit passes for a torn tail.
+    LastCommitTakenForTorn,
     /// A transaction with a failed compare is answered at once, from a head that may vanish.
     FailedCompareAnsweredAtOnce,
     /// A linearizable read does not wait for a committed entry of the leader's own term.
@@ -160,6 +162,7 @@ impl Defect {
         Defect::CommitBodyUnchecked,
         Defect::SealOmitted,
         Defect::SealWithoutRoom,
+        Defect::LastCommitTakenForTorn,
         Defect::FailedCompareAnsweredAtOnce,
         Defect::ReadBeforeOwnTerm,
         Defect::UncommittedRead,

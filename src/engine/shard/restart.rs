@@ -19,8 +19,8 @@ use crate::shard::event::KnownMembers;
 use crate::shard::held::Held;
 use crate::wal::damage::RefusalReason;
 use crate::wal::{
-    Checkpoint, Cut, Damage, Geometry, LogIdentity, Outcome, Recovered, Recovery, Refusal,
-    SegmentFile, SegmentSequence,
+    Checkpoint, CommitNote, Cut, Damage, Geometry, LogIdentity, Outcome, Recovered, Recovery,
+    Refusal, SegmentFile, SegmentSequence,
 };
 
 /// Listing of a log's directory.
@@ -32,6 +32,7 @@ pub struct LogFiles {
     pub segments: Vec<SegmentFile>,
     /// Whether the log ever had a segment.
     pub has_begun: bool,
+    pub note: Option<CommitNote>,
 }
 
 impl LogFiles {
@@ -50,6 +51,9 @@ impl LogFiles {
         }
         if self.has_begun {
             recovery.has_begun();
+        }
+        if let Some(note) = self.note {
+            recovery.noted(note);
         }
         Ok(recovery)
     }

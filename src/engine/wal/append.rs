@@ -27,6 +27,7 @@ use crate::base::limits::{PAGE_SIZE_BYTES, SHARD_STAGED_BYTES_MAX};
 use crate::base::planted::{Defect, Planted};
 use crate::base::{HardState, Index, MemberId, Term};
 use crate::frame::{Body, PageBuffer, Records};
+use crate::wal::note::CommitNote;
 use crate::wal::record::{COMMIT_HEADER_BYTES, CommitHeader, CommitSequence, commit_size_bytes};
 use crate::wal::recover::Recovered;
 use crate::wal::retain::{Catalog, Location};
@@ -444,7 +445,14 @@ impl Appender {
             durable_mark: self.durable_commit,
         };
         let mut header_bytes = Box::new([0; COMMIT_HEADER_BYTES]);
-        self.chain = header.write(self.chain, &staged.parts, &mut header_bytes);
+        let previous_checksum = self.chain;
+        self.chain = header.write(previous_checksum, &staged.parts, &mut header_bytes);
+        let note = staged.extent.first_index.map(|_| CommitNote {
+            salt: header.salt,
+            sequence,
+            previous_checksum,
+            checksum: self.chain,
+        });
         let (segment, offset) = (active.header.sequence, active.offset);
         active.offset += size_bytes;
         self.catalog.add_commit(
@@ -471,6 +479,7 @@ impl Appender {
             offset,
             last_index: staged.placed_index,
             record_count: staged.record_count,
+            note,
             header: header_bytes,
             records: staged.parts,
             body_length,

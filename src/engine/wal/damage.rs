@@ -212,6 +212,9 @@ pub enum Evidence {
         /// The segment.
         segment: SegmentSequence,
     },
+    /// The [note](crate::wal::CommitNote) beside the log names the commit.
+    #[error("the member had synced this commit")]
+    Noted,
     /// A file beside the log says that its first segment was made.
     #[error("the data directory records that a log was created")]
     Begun,

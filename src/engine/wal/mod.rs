@@ -26,6 +26,7 @@
 
 pub mod append;
 pub mod damage;
+mod note;
 pub mod read;
 mod recent;
 pub mod record;
@@ -39,6 +40,7 @@ pub mod stage;
 
 pub use append::{Appender, Commit, CommitStep, Durable, PreparedSegment, SegmentOpening, Staged};
 pub use damage::{Cut, Damage, Outcome, Refusal};
+pub use note::CommitNote;
 pub use read::entries;
 pub use record::CommitSequence;
 pub use recover::{Checkpoint, Recovered, Recovery, Replayed, SegmentFile};

@@ -146,6 +146,11 @@ impl CommitHeader {
         })
     }
 
+    /// Returns the checksum of the header at the start of `page`.
+    pub(super) fn checksum_in(page: &[u8]) -> u32 {
+        u32_at(page, CHECKSUM_OFFSET)
+    }
+
     /// Bytes the commit takes in its segment: header, records and padding to the page.
     #[must_use]
     pub fn commit_size_bytes(&self) -> u64 {

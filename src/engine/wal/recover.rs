@@ -11,8 +11,8 @@
 //! segment 7                               segment 8                  9
 //! |header|c40|c41|c42|.......|copy|       |header|c43|c4#|....|copy|  |spare|
 //!                     `- the header of 8 says "first commit 43": 7 ends here, nothing is missing
-//!                                                     `- c44 is invalid. A c45, or a segment 9 with a
-//!                                                        header: corrupt. Neither: a torn tail
+//!                                                     `- c44 is invalid. A c45, a segment 9 with a header,
+//!                                                        or a note of c44: corrupt. None: a torn tail
 //! ```
 
 mod replay;
@@ -23,6 +23,7 @@ use crate::base::planted::{Defect, Planted};
 use crate::base::{HardState, Index, Term};
 use crate::frame::{AccessError, Record};
 use crate::wal::damage::{Cause, Damage, Evidence, Outcome, Refusal, RefusalReason};
+use crate::wal::note::CommitNote;
 use crate::wal::record::{COMMIT_HEADER_BYTES, CommitError, CommitHeader, CommitSequence};
 use crate::wal::retain::Catalog;
 use crate::wal::segment::{Geometry, HeaderError, LogIdentity, SegmentHeader, SegmentSequence};
@@ -84,6 +85,9 @@ pub struct Recovery {
     was_cut: bool,
     /// Whether there was a segment once.
     has_begun: bool,
+    note: Option<CommitNote>,
+    /// Set if the walk has ended at the commit that the note names.
+    noted_end: Option<Damage>,
     files: Vec<SegmentFile>,
     /// Number of `files` read so far.
     files_read: usize,
@@ -247,6 +251,8 @@ impl Recovery {
             parted: false,
             was_cut: false,
             has_begun: false,
+            note: None,
+            noted_end: None,
             files: files.to_vec(),
             files_read: 0,
             active: None,
@@ -301,6 +307,11 @@ impl Recovery {
     /// The log has had a segment: that none is left is damage, and not a log that never began.
     pub fn has_begun(&mut self) {
         self.has_begun = true;
+    }
+
+    /// The noted commit was durable: if it is invalid, it is corrupt and not torn.
+    pub fn noted(&mut self, note: CommitNote) {
+        self.note = Some(note);
     }
 
     /// The file to read next; `None` when all were read.
@@ -427,6 +438,7 @@ impl Recovery {
         self.check_beginning();
         // Nothing tells that the checkpoint has all that is lost.
         self.damage = self.damage.or(self.gap).or(self.unproven_end);
+        self.damage = self.damage.or(self.noted_end);
         let (segment, offset) = match &self.active {
             Some((header, offset)) => (header.sequence, *offset),
             None => (SegmentSequence(0), 0),

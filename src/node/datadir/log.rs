@@ -8,8 +8,10 @@ use std::cell::{Cell, RefCell};
 use std::task::{Context, Poll};
 
 use kontiki_engine::base::limits::LOG_JOBS_MAX;
+use kontiki_engine::wal::CommitNote;
 use rustix::process::setpriority_process;
 
+use super::last_commit::NoteWriter;
 pub use super::log_file::{LogFile, WriteMode};
 use super::pace;
 use super::segments::PreparedSegment;
@@ -25,6 +27,11 @@ pub trait Parts {
 
     fn size_bytes(&self) -> usize {
         self.parts().map(<[u8]>::len).sum()
+    }
+
+    /// Returns the note to store once the bytes are durable.
+    fn note(&self) -> Option<CommitNote> {
+        None
     }
 }
 
@@ -160,7 +167,7 @@ fn write<B: Parts>(mode: WriteMode, mut jobs: Receiver<LogJob<B>>, done: &Sender
              saturated CPUs (LimitNICE=-10 or CAP_SYS_NICE allows it)"
         ),
     }
-    let mut file = None;
+    let (mut file, mut notes) = (None, None);
     while let Some(job) = futures_lite::future::block_on(jobs.receive()) {
         let completed = match job {
             LogJob::Open(PreparedSegment { sequence, path, .. }) => {
@@ -168,6 +175,7 @@ fn write<B: Parts>(mode: WriteMode, mut jobs: Receiver<LogJob<B>>, done: &Sender
                     &path,
                     file.as_ref().map_or(mode, LogFile::mode),
                 ));
+                notes.get_or_insert_with(|| NoteWriter::beside(&path));
                 LogDone::Opened { sequence }
             }
             LogJob::Commit {
@@ -180,6 +188,9 @@ fn write<B: Parts>(mode: WriteMode, mut jobs: Receiver<LogJob<B>>, done: &Sender
                 pace::count_commit(bytes.size_bytes());
                 for offset in std::iter::once(offset).chain(also_at) {
                     file.commit(offset, &bytes);
+                }
+                if let Some((notes, note)) = notes.as_mut().zip(bytes.note()) {
+                    notes.store(note);
                 }
                 LogDone::Durable { tag, bytes }
             }

@@ -28,6 +28,7 @@ pub mod held;
 pub mod identity;
 pub mod imported;
 pub mod known;
+mod last_commit;
 pub mod log;
 mod log_file;
 pub mod marks;

@@ -12,6 +12,7 @@ use kontiki_engine::wal::{
 };
 
 use crate::datadir::directory::{DirectoryError, failed, files_in};
+use crate::datadir::last_commit;
 use crate::datadir::marks::Mark;
 use crate::datadir::read::read_segment;
 
@@ -40,6 +41,7 @@ pub fn log_files(
         identity,
         segments: segment_files(directory)?,
         has_begun: Mark::BEGUN.is_set(directory)?,
+        note: last_commit::load(directory)?,
     })
 }
 

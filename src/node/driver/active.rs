@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use kontiki_engine::wal::{Commit, SegmentOpening, SegmentSequence};
+use kontiki_engine::wal::{Commit, CommitNote, SegmentOpening, SegmentSequence};
 
 use crate::datadir::log::{LogJob, LogWriter, Parts};
 use crate::datadir::segments::{DiskResponse, DiskThread};
@@ -44,6 +44,13 @@ impl Parts for LogBytes {
             LogBytes::Opening(opening) => (None, Some(opening.page())),
         };
         commit.into_iter().flat_map(Commit::parts).chain(page)
+    }
+
+    fn note(&self) -> Option<CommitNote> {
+        match self {
+            LogBytes::Commit(commit) => commit.note,
+            LogBytes::Opening(_) => None,
+        }
     }
 }
 

@@ -74,6 +74,19 @@ impl Disk {
             _ => eligible,
         };
         let victim = self.placed[eligible - 1 - dice.place(newest)];
+        // As after a power cut. The note would hide a missing seal.
+        self.note = None;
+        self.spoil_page_of(victim, damage, dice)
+    }
+
+    /// Damages a page of the last commit, if only the note proves its durability. Returns whether anything was done.
+    pub fn spoil_last_commit(&mut self, damage: Damage, dice: &mut Dice) -> bool {
+        let noted = self.note.map(|(_, placed)| placed);
+        let last = noted.filter(|noted| self.placed.last() == Some(noted));
+        !self.is_damaged() && last.is_some_and(|last| self.spoil_page_of(last, damage, dice))
+    }
+
+    fn spoil_page_of(&mut self, victim: Placed, damage: Damage, dice: &mut Dice) -> bool {
         let at = victim.offset + dice.place(victim.length / PAGE) * PAGE;
         let page = self.files[&victim.segment][at..at + PAGE].to_vec();
         let mut bad = page.clone();
@@ -90,7 +103,7 @@ impl Disk {
             }
             Damage::Lost => bad.fill(0),
             Damage::Misdirected => {
-                let other = self.placed[dice.place(eligible)];
+                let other = self.placed[dice.place(self.placed.len())];
                 bad.copy_from_slice(&self.files[&other.segment][other.offset..][..PAGE]);
             }
         }

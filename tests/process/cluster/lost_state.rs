@@ -1,6 +1,7 @@
 //! A member never serves less than its directory once held, and never deletes its only copy of the state.
 
 use std::fs;
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -191,6 +192,34 @@ fn older_copy_of_the_log() {
             code == Some(0) && said.contains("Lost: everything from"),
             "{said}"
         );
+    }
+}
+
+/// Goal: after a kill, a flipped bit in the last acknowledged write stops a single member in each mode of the log, until
+/// the operator accepts the loss.
+#[test]
+fn corrupt_last_commit() {
+    const VALUE: &[u8] = b"acknowledged";
+    for mode in ["mapped", "written", "direct"] {
+        let mut group = Group::prepare("last-commit", 1, &[&format!("--wal-write={mode}")]);
+        group.start_missing();
+        group.ctl(0, "put k older").expect("a put");
+        group.ctl(0, "put k acknowledged").expect("a put");
+        group.kill(0);
+        let path = group.options[0].data_dir.join(SEGMENT);
+        let segment = fs::File::options().read(true).write(true).open(path);
+        let (segment, mut bytes) = (segment.expect("a segment"), vec![0; 1 << 18]);
+        segment.read_exact_at(&mut bytes, 0).expect("read");
+        let at = bytes.windows(VALUE.len()).position(|part| part == VALUE);
+        let at = at.expect("the value");
+        bytes[at] ^= 1;
+        // On a busy machine, a seal precedes the kill.
+        bytes[at.next_multiple_of(4_096)..].fill(0);
+        segment.write_all_at(&bytes, 0).expect("written");
+        assert_refused(&group, "the member had synced this commit");
+        assert_eq!(offline(&group, 0, &["recover", "--accept-cut"]).0, Some(0));
+        group.start_missing();
+        assert_serves(&group, 0, "k", "older");
     }
 }
 

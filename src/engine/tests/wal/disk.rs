@@ -6,8 +6,8 @@ use std::ops::Range;
 use kontiki_engine::base::{ClusterId, Incarnation, Index, MemberId, ShardId, Term};
 use kontiki_engine::frame::access;
 use kontiki_engine::wal::{
-    Appender, Checkpoint, Commit, CommitStep, Durable, Geometry, InMemory, LogIdentity, Outcome,
-    PreparedSegment, Recovered, Recovery, Refusal, Replayed, SegmentFile, SegmentOpening,
+    Appender, Checkpoint, Commit, CommitNote, CommitStep, Durable, Geometry, InMemory, LogIdentity,
+    Outcome, PreparedSegment, Recovered, Recovery, Refusal, Replayed, SegmentFile, SegmentOpening,
     SegmentSequence, UnreadablePages,
 };
 
@@ -40,6 +40,7 @@ pub(crate) struct Placed {
     pub(crate) size: usize,
     /// Last index before this commit.
     pub(crate) last_index_before: u64,
+    pub(crate) note: Option<CommitNote>,
 }
 
 impl Placed {
@@ -177,6 +178,7 @@ impl Disk {
             used,
             size,
             last_index_before,
+            note: commit.note,
         });
         self.last_placed = commit.last_index.0;
     }

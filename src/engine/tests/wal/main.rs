@@ -8,6 +8,7 @@ mod disk;
 mod files;
 mod golden;
 mod model;
+mod noted;
 mod rebuild;
 mod scrub;
 mod sectors;

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use crate::base::Index;
 use crate::base::limits::PAGE_SIZE_BYTES;
 use crate::frame::PageBuffer;
+use crate::wal::note::CommitNote;
 use crate::wal::record::{COMMIT_HEADER_BYTES, CommitSequence, commit_size_bytes};
 use crate::wal::segment::SegmentSequence;
 
@@ -33,6 +34,8 @@ pub struct Commit {
     pub last_index: Index,
     /// Number of records; zero when it only carries a term or a vote.
     pub record_count: u32,
+    /// Note to store after the sync. `None` without entries, because the loss of such a commit breaks no promise.
+    pub note: Option<CommitNote>,
     pub(super) header: Box<[u8; COMMIT_HEADER_BYTES]>,
     pub(super) records: Vec<Bytes>,
     pub(super) body_length: usize,

@@ -3,10 +3,11 @@
 
 use super::{Checkpoint, Recovery, Replayed};
 use crate::base::limits::PAGE_SIZE_BYTES;
+use crate::base::planted::Defect;
 use crate::base::{HardState, Index, Term};
 use crate::frame::{AccessError, Record, RecordKind};
 use crate::wal::damage::{Cause, ContentError, Damage, Evidence};
-use crate::wal::record::{CheckedCommit, CommitHeader, CommitSequence, Expected};
+use crate::wal::record::{CheckedCommit, CommitError, CommitHeader, CommitSequence, Expected};
 use crate::wal::retain::{Extent, Location};
 use crate::wal::segment::SegmentHeader;
 use crate::wal::source::SegmentSource;
@@ -68,11 +69,35 @@ impl Recovery {
                         continue;
                     }
                     self.end = error;
+                    self.noted_end = self.is_noted(header, file.page(offset)).then(|| Damage {
+                        segment,
+                        offset,
+                        index: self.last_index.next(),
+                        cause: Cause::Commit(error),
+                        evidence: Evidence::Noted,
+                    });
                     self.note_evidence(header, file, offset);
                     return;
                 }
             }
         }
+    }
+
+    /// Returns whether the note names the invalid commit that should begin with `page`.
+    fn is_noted(&self, header: &SegmentHeader, page: &[u8]) -> bool {
+        let place = (header.salt, self.next_commit, self.chain);
+        let Some(note) = self.note else {
+            return false;
+        };
+        // A note outlives a cut, and the runs of a version that keeps none. Its commit may have been given up since.
+        let is_given_up = match self.end {
+            CommitError::Absent => self.was_cut,
+            CommitError::BodyChecksum => CommitHeader::checksum_in(page) != note.checksum,
+            _ => false,
+        };
+        (note.salt, note.sequence, note.previous_checksum) == place
+            && !is_given_up
+            && !self.planted.has(Defect::LastCommitTakenForTorn)
     }
 
     /// Whether the caller's checkpoint holds all that the log had up to here.

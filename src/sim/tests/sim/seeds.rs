@@ -66,6 +66,7 @@ fn one_member() {
         [
             all.crashes > 50 && all.leader_changes > 50,
             all.torn_tails > 0 && all.damage_found > 0,
+            all.last_commits_spoiled > 3,
             all.lost_logs > 0 && all.unreadable > 3,
             all.checkpoints > 10 && all.bad_checkpoints > 0,
             all.grown > 2 && all.shrunk > 2,
