@@ -68,6 +68,8 @@ pub(super) struct Member {
     aside: Option<Aside>,
     /// Whether its directory replaced a lost one. Members that have not heard of that agreement refuse it.
     pub(super) adopted: bool,
+    /// Whether an old copy has ever replaced its directory.
+    was_rolled_back: bool,
     /// Whether it was removed, or never joined; it is not started again.
     pub(super) retired: bool,
     /// Whether the operator keeps it stopped.
@@ -104,6 +106,7 @@ pub(super) struct DiskFaults {
 }
 
 /// Copy of a member's directory.
+#[derive(Debug)]
 pub(super) struct Directory {
     disk: Disk,
     incarnation: Incarnation,
@@ -232,6 +235,7 @@ impl Member {
             known: KnownMembers::default(),
             aside: None,
             adopted: false,
+            was_rolled_back: false,
             retired: false,
             disk: Disk::new(Geometry::new(conditions.segment_size_bytes)),
             clock,
@@ -349,6 +353,17 @@ impl Member {
             incarnation: self.incarnation,
             known: self.known.clone(),
         }
+    }
+
+    /// Replaces its directory with an old copy of it.
+    pub(super) fn roll_back(&mut self, copy: Directory) {
+        (self.disk, self.known) = (copy.disk, copy.known);
+        self.was_rolled_back = true;
+    }
+
+    /// Returns whether a leader may have acknowledgements of this member that its directory does not hold.
+    pub(super) fn may_lack_entries(&self) -> bool {
+        self.was_rolled_back || self.adopted || self.is_wiped()
     }
 
     /// Restores the member's own directory, if it was replaced.

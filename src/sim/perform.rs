@@ -173,6 +173,16 @@ impl Cluster {
                     self.line(number, What::Says("follower forgot"));
                     continue;
                 }
+                Notice::EntriesLost(_) => {
+                    self.line(number, What::Says("notices lost entries"));
+                    self.statistics.old_copies += 1;
+                    let member = &self.members[number];
+                    assert!(
+                        member.may_lack_entries(),
+                        "member {number} has lost nothing, and begins a rebuild"
+                    );
+                    continue;
+                }
                 Notice::PeerRejected { .. } => {
                     self.line(number, What::Says("refuses a peer"));
                     continue;

@@ -78,7 +78,7 @@ impl Cluster {
         self.pledges.remembers(directory, found)
     }
 
-    fn directory(&self, number: usize) -> Directory {
+    pub(super) fn directory(&self, number: usize) -> Directory {
         (member_id(number), self.members[number].incarnation())
     }
 }

@@ -102,6 +102,8 @@ statistics! {
     torn_tails,
     /// Commits that were damaged at a kill, before anything followed them.
     last_commits_spoiled,
+    /// Rebuilds that a follower began for entries that it had acknowledged.
+    old_copies,
     /// Places of a log that became unreadable.
     unreadable,
     /// Damage that a member found when it started.

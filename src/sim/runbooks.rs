@@ -14,7 +14,7 @@ use kontiki_engine::shard::event::{DivergenceOutcome, PeerMessage};
 use super::checker::{Promise, Verdict, Violation, broken};
 use super::clock::Moment;
 use super::cluster::{Cluster, Next};
-use super::member::member_id;
+use super::member::{Directory, member_id};
 use super::rolling::Rolling;
 use super::trace::What;
 
@@ -55,6 +55,8 @@ pub enum Runbook {
     /// The quota or the memory budget is exhausted, also while members are down and leaders change. The operator makes
     /// room without a restart.
     OutOfSpace,
+    /// A follower restarts on an old copy of its directory, while a minority lacks the same entries. Then the leader fails.
+    OldCopy,
 }
 
 /// Action or condition, with its name. Returns whether it is done.
@@ -91,7 +93,7 @@ const DIVERGENCE_ENDS: Step = ("the members that have diverged end", |cluster| {
 });
 
 impl Runbook {
-    pub const ALL: [Runbook; 12] = [
+    pub const ALL: [Runbook; 13] = [
         Runbook::Restore,
         Runbook::BootstrapWithMajority,
         Runbook::WipeAfterBootstrap,
@@ -104,6 +106,7 @@ impl Runbook {
         Runbook::GracefulRestart,
         Runbook::RollingUpgrade,
         Runbook::OutOfSpace,
+        Runbook::OldCopy,
     ];
 
     /// Returns whether the first members have `--bootstrap-with-majority`.
@@ -197,6 +200,25 @@ impl Runbook {
                 PAUSE,
                 ("delete, compact and disarm", Cluster::make_room),
             ],
+            Runbook::OldCopy => &[
+                START_ALL,
+                SETTLES,
+                (
+                    "copy a follower, and stop a minority",
+                    Cluster::copy_follower,
+                ),
+                SERVES,
+                ("restart the follower on its copy", Cluster::roll_back),
+                PAUSE,
+                (
+                    "stop the leader, and start the minority",
+                    Cluster::swap_leader,
+                ),
+                PAUSE,
+                START_ALL,
+                IS_READY,
+                SERVES,
+            ],
             Runbook::AddLearner => &[
                 START_ALL,
                 SETTLES,
@@ -230,6 +252,10 @@ pub(super) struct Progress {
     committed: Index,
     /// Member that is rebuilt.
     subject: usize,
+    /// Old copy of the subject's directory.
+    copy: Option<Directory>,
+    /// Member that led when that copy was taken.
+    leader: usize,
     falsifies_digests: bool,
     pub(super) rolling: Option<Rolling>,
     /// Last put that was to fill the store.
@@ -416,6 +442,31 @@ impl Cluster {
             ));
         }
         Ok(true)
+    }
+
+    fn copy_follower(&mut self) -> Result<bool, Violation> {
+        let Some(leader) = self.first_leader() else {
+            return Ok(false);
+        };
+        let followers = self.peers(leader);
+        (self.progress.leader, self.progress.subject) = (leader, followers[0]);
+        self.progress.copy = Some(self.members[followers[0]].directory());
+        Ok(self.switch_off(followers.into_iter().skip(1).take(self.minority().len())))
+    }
+
+    /// The leader is needed for every majority until it has sent the lost entries again, or has told the follower.
+    fn roll_back(&mut self) -> Result<bool, Violation> {
+        let subject = self.progress.subject;
+        self.crash(subject, None);
+        let copy = self.progress.copy.take().expect("an earlier step took it");
+        self.members[subject].roll_back(copy);
+        self.pledges.void(self.directory(subject), true);
+        Ok(self.switch_on([subject]))
+    }
+
+    fn swap_leader(&mut self) -> Result<bool, Violation> {
+        let leader = self.progress.leader;
+        Ok(self.switch_off([leader]) && self.switch_on(self.peers(leader)))
     }
 
     fn falsify_digests(&mut self) -> Result<bool, Violation> {

@@ -144,6 +144,8 @@ pub enum Defect {
     ReportsErased,
     /// A leader resumes its term after each stall of its links.
     ResumesWithoutLimit,
+    /// A follower on an old copy of its directory keeps its vote, although its leader has noticed.
+    OldCopyVotes,
 }
 
 impl Defect {
@@ -222,6 +224,7 @@ impl Defect {
         Defect::UnfitLeaderStays,
         Defect::ReportsErased,
         Defect::ResumesWithoutLimit,
+        Defect::OldCopyVotes,
     ];
 }
 

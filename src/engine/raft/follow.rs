@@ -30,6 +30,8 @@ pub(super) struct Following {
     acknowledged_max: Option<Index>,
     /// Index of the leader's last durable notice.
     pub(super) leader_durable: Index,
+    /// Highest commit index of the leader's heartbeats. This member has acknowledged the leader's log up to there.
+    promised: Index,
 }
 
 impl Raft {
@@ -112,6 +114,9 @@ impl Raft {
         }
         self.follow(from, outputs);
         if !self.agrees_with(append.prev) {
+            if append.prev.index <= self.following.promised {
+                self.begin_rebuild(self.following.promised, outputs);
+            }
             self.send_rejected(from, append.prev, outputs);
             return;
         }
@@ -252,6 +257,10 @@ impl Raft {
         outputs: &mut Vec<Output>,
     ) {
         self.follow(from, outputs);
+        self.following.promised = self.following.promised.max(heartbeat.commit);
+        if self.terms.last_index() < self.following.promised {
+            self.begin_rebuild(self.following.promised, outputs);
+        }
         // A read must cover what this member may have committed before a restart. Only this leader writes in this term.
         if heartbeat.context.is_some() && self.terms.last_term() == self.hard_state.term {
             self.following.verified = self.terms.last_index();

@@ -408,7 +408,7 @@ impl Raft {
         }
         let stale = match progress.state {
             // A follower takes back an acknowledgement only if its disk lied or an older copy of its directory is in
-            // place. It gets no more entries from this leader. An empty append asks it again after the next heartbeat;
+            // place. It gets no entries until it rebuilds. An empty append asks it again after the next heartbeat;
             // asking at once would loop as fast as the link allows.
             ProgressState::Probe { .. } => {
                 prev.next() != progress.next || prev <= progress.matched || progress.lost_entries
@@ -428,6 +428,8 @@ impl Raft {
                 member: from,
                 acknowledged,
             });
+            // The follower learns of its loss from a heartbeat, and this leader may fail before the next one.
+            self.send_heartbeats(outputs);
         }
     }
 
@@ -542,7 +544,7 @@ impl Raft {
 }
 
 /// Returns the commit index for a heartbeat. Heartbeats overtake appends, so it never exceeds the entries that the
-/// follower is known to have.
+/// follower is known to have. The follower also relies on that to [notice a loss](super::rebuild).
 fn heartbeat_commit(progress: &Progress, commit: Index) -> Index {
     commit.min(progress.matched)
 }

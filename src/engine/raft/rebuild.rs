@@ -30,6 +30,11 @@
 //! reached, and then it may vote in that term once more. The process that could have counted the first vote is gone. If
 //! the member campaigns in that term again, a late grant for the first campaign is as good as one for the second: it
 //! was given to a log that ends no later than the rebuilt one.
+//!
+//! *Old copies.* Intact files may lack acknowledged entries too. Only a leader that got the acknowledgement knows that.
+//! Its heartbeats tell the follower, because their commit index never exceeds what the follower has acknowledged. A
+//! follower that lacks an entry up to that index begins a rebuild. No delay or repetition of messages can cause that
+//! for a log that has lost nothing.
 
 use std::collections::BTreeSet;
 
@@ -80,6 +85,23 @@ impl Raft {
     #[must_use]
     pub fn is_rebuilding(&self) -> bool {
         self.rebuilding.is_some() && !self.planted.has(Defect::CorruptVotes)
+    }
+
+    /// Begins to rebuild a log that lacks entries that it had acknowledged up to `through`. Its votes are unknown too.
+    #[cold]
+    pub(super) fn begin_rebuild(&mut self, through: Index, outputs: &mut Vec<Output>) {
+        let planted = [Defect::OldCopyVotes, Defect::CommitUnverified];
+        if self.rebuilding.is_some() || planted.into_iter().any(|one| self.planted.has(one)) {
+            return;
+        }
+        let rebuild = Rebuild {
+            through,
+            every_voter: true,
+        };
+        self.rebuilding = Some(Rebuilding::new(rebuild));
+        self.hard_state.vote.get_or_insert(self.id);
+        outputs.push(Output::EntriesLost(rebuild));
+        outputs.push(Output::PersistHardState(self.hard_state));
     }
 
     /// Returns whether this member counts. It does not while its damaged log is incomplete, nor before its incarnation

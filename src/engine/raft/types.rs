@@ -168,6 +168,9 @@ pub enum Output {
         /// Highest index that it had acknowledged.
         acknowledged: Index,
     },
+    /// This follower lacks entries that it acknowledged. Store the rebuild, with the present term as the vote floor. Drop
+    /// all messages until that is durable: a response makes the leader forget the acknowledgements, which prove the loss.
+    EntriesLost(Rebuild),
     /// Stop: other members know another incarnation of this member id.
     IncarnationRejected,
     /// Stop: this member was removed from the cluster.

@@ -337,9 +337,8 @@ pub enum Notice {
     },
     /// A follower is without what it had made durable. Said once in a term, unless it has that again meanwhile.
     #[error(
-        "follower {member} lost log entries that it had acknowledged, up to index {acknowledged}: its data directory \
-         was restored from a copy, or its disk lost synced writes. This leader sends it no more entries, but the next \
-         leader will not know that. Stop the follower, remove the member, and add it again with an empty directory"
+        "follower {member} lost log entries that it had acknowledged, up to index {acknowledged}: it gets no more \
+         entries until it begins to rebuild its log"
     )]
     FollowerLostEntries {
         /// The follower.
@@ -347,6 +346,12 @@ pub enum Notice {
         /// Highest index that it had acknowledged to this leader.
         acknowledged: Index,
     },
+    /// This follower lacks entries that it had made durable, up to this index.
+    #[error(
+        "this member lost log entries that it had acknowledged, up to index {0}: its data directory is an old copy, or its \
+         disk lost synced writes. It will be rebuilt from the other members"
+    )]
+    EntriesLost(Index),
     /// This member has dropped its keys, to load the leader's checkpoint from its file.
     #[error(
         "loading the leader's checkpoint at index {}: it does not fit into --memory-budget-bytes beside the old state, so \

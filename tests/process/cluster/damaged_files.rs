@@ -49,7 +49,7 @@ fn find(home: &Path, (_, begin, end): (&str, &str, &str)) -> Option<PathBuf> {
 }
 
 /// Copies a data directory. Most of a log segment is zeros.
-fn copy(from: &Path, to: &Path) {
+pub(super) fn copy(from: &Path, to: &Path) {
     let _ = std::fs::remove_dir_all(to);
     let copied = Command::new("cp")
         .args(["--recursive", "--sparse=always"])

@@ -223,6 +223,41 @@ fn corrupt_last_commit() {
     }
 }
 
+/// Goal: a follower on an old copy of its directory helps to elect no leader that lacks an acknowledged write, also after
+/// another restart. It is rebuilt.
+#[test]
+fn follower_on_an_old_copy() {
+    // The leader must outlast the follower's restart.
+    let mut group = Group::prepare("old-copy", 3, &["--election-timeout=20000"]);
+    group.start_missing();
+    let (leader, _) = block_on(group.leader());
+    let [follower, other] = [1, 2].map(|next| (leader + next) % 3);
+    group.ctl(follower, "put k older").expect("a put");
+    let (data, copy) = (
+        group.options[follower].data_dir.clone(),
+        group.home().join("c"),
+    );
+    group.kill(follower);
+    super::damaged_files::copy(&data, &copy);
+    group.start_missing();
+    group.kill(other);
+    group.ctl(follower, "put k newer").expect("a put");
+    group.kill(follower);
+    super::damaged_files::copy(&copy, &data);
+    let server = Server::start(&group.options[follower]).expect("a start");
+    group.servers[follower] = Some(server);
+    let members = data.join("shard-0/wal/members");
+    eventually(|| fs::read_to_string(&members).is_ok_and(|text| text.contains("every_voter")));
+    for member in [leader, follower] {
+        group.kill(member);
+    }
+    let (code, said) = offline(&group, follower, &["verify"]);
+    assert!(code == Some(1) && said.contains("rebuil"), "{said}");
+    group.start_missing();
+    wait_for_text(&group.options[follower].log, "the damaged log is rebuilt");
+    assert_serves(&group, follower, "k --consistency=s", "newer");
+}
+
 /// Goal: a checkpoint of another cluster is not used, although equal flags have given it the same cluster id.
 #[test]
 fn checkpoint_of_a_cluster_with_the_same_id() {

@@ -65,6 +65,7 @@ fn runbook(defect: Defect) -> Option<Runbook> {
         Defect::JoinsOnlyWhenCommitted | Defect::NewVoterWaitsForAll => Runbook::AddAfterFailure,
         Defect::ReadyWithoutVote => Runbook::RollingRestart,
         Defect::LearnerReadyEarly => Runbook::AddLearner,
+        Defect::OldCopyVotes => Runbook::OldCopy,
         Defect::ReportsErased => Runbook::OutOfSpace,
         _ => return None,
     })

@@ -36,7 +36,10 @@ fn follower_forgot() {
         member: id,
         acknowledged: Index(2),
     };
-    assert_eq!(rejects(&mut raft, 2, Standing::Whole), [forgot]);
+    let said = rejects(&mut raft, 2, Standing::Whole);
+    assert_eq!(said[0], forgot);
+    let tells_it = |output: &Output| matches!(output, Output::Send { to, message } if *to == id && matches!(message.body, Body::Heartbeat(_)));
+    assert!(said.iter().any(tells_it));
     assert_eq!(rejects(&mut raft, 2, Standing::Whole), []);
     let to_it = |output: &Output| matches!(output, Output::Send { to, .. } if *to == id);
     assert!(!outputs(|out| raft.flush(now, out)).iter().any(to_it));
@@ -57,7 +60,7 @@ fn what_was_forgotten_counts_for_nobody() {
     raft.peer_disconnected(forgets, now, &mut Vec::new());
     raft.flush(now, &mut Vec::new());
     let said = rejects(&mut raft, forgets, 3, Standing::Whole, now);
-    assert!(matches!(said[..], [Output::FollowerLostEntries { .. }]));
+    assert!(matches!(said[..], [Output::FollowerLostEntries { .. }, ..]));
     says(&mut raft, has_all.0, 3, 3, now);
     assert_eq!(raft.commit(), Index(1), "two of five have it");
     assert_eq!(raft.transfer_leader(None, now), Ok(has_all));
@@ -102,7 +105,7 @@ fn forgot_and_asked_again() {
     assert_eq!(sent(&mut raft), [(2, 1)]);
     assert!(matches!(
         rejects(&mut raft, 2)[..],
-        [Output::FollowerLostEntries { .. }]
+        [Output::FollowerLostEntries { .. }, ..]
     ));
     assert_eq!(sent(&mut raft), []);
     answers_heartbeat(&mut raft);
@@ -124,4 +127,50 @@ fn forgot_and_asked_again() {
     // The operator has put the follower's own directory back.
     says(&mut raft, 8, 3, 3, now);
     assert_eq!(sent(&mut raft), [(3, 1)]);
+}
+
+/// Goal: a follower rebuilds if its log lacks an entry up to the commit index of a heartbeat, also behind a longer tail of
+/// an earlier term. It does not for entries beyond that index, however often the leader probes them.
+#[test]
+fn follower_notices_its_loss() {
+    // The log has three entries of term 1. The leader of term 2 probes its own entry at `prev`.
+    let check = |commit: u64, prev: u64, is_lost: bool| {
+        let mut terms = LogTerms::default();
+        (0..3).for_each(|_| _ = terms.append(Term(1), 10));
+        let hard_state = HardState {
+            term: Term(2),
+            vote: None,
+            commit: Index(1),
+        };
+        let config = config(&[7, 8, 9].map(MemberId));
+        let mut raft = Raft::new(config, hard_state, terms, Index(3));
+        let heartbeat = Body::Heartbeat(Heartbeat {
+            commit: Index(commit),
+            sent: Instant(0),
+            context: None,
+            digest: None,
+        });
+        let probe = Body::Append(Append {
+            prev: Position {
+                term: Term(2),
+                index: Index(prev),
+            },
+            entries: Entries::default(),
+            commit: Index(9),
+            probe: true,
+        });
+        let bodies = [&heartbeat, &probe, &probe, &heartbeat].map(Body::clone);
+        let said = bodies.map(|body| say(&mut raft, MemberId(8), body, Instant(0)));
+        let lost = Output::EntriesLost(Rebuild {
+            through: Index(commit),
+            every_voter: true,
+        });
+        let count = said.iter().flatten().filter(|one| **one == lost).count();
+        assert_eq!((count, raft.may_vote()), (usize::from(is_lost), !is_lost));
+        assert_eq!(raft.hard_state().vote, is_lost.then_some(ME));
+    };
+    check(4, 9, true);
+    check(3, 3, true);
+    check(2, 3, false);
+    check(3, 4, false);
 }

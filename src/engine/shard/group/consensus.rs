@@ -9,7 +9,7 @@ use crate::base::planted::Defect;
 use crate::base::{Index, MemberId, ShardId};
 use crate::frame::Records;
 use crate::keyspace::auth;
-use crate::raft::{Change, Output, Position, StateDigest};
+use crate::raft::{Change, Output, Position, Rebuild, StateDigest};
 use crate::shard::Shard;
 use crate::shard::event::{EndReason, KnownMembers, Notice, PeerMessage, Refusal};
 use crate::shard::state::cluster::ClusterChange;
@@ -35,6 +35,7 @@ impl Shard {
                 match output {
                     // Every commit of the log carries it.
                     Output::PersistHardState(_) => {}
+                    Output::Send { .. } if self.group.has_unstored_loss => {}
                     Output::Send { to, message } => self.send_raft(to, message),
                     Output::TruncateLog { after } => self.truncate(after),
                     Output::AppendEntries { first, last } => {
@@ -83,6 +84,7 @@ impl Shard {
                         member,
                         acknowledged,
                     }),
+                    Output::EntriesLost(rebuild) => self.store_loss(rebuild),
                     Output::IncarnationRejected => self.end = Some(EndReason::OtherDirectory),
                     Output::Removed => self.end = Some(EndReason::Removed),
                     Output::MembershipChanged(membership) => {
@@ -363,9 +365,18 @@ impl Shard {
         }
     }
 
+    #[cold]
+    fn store_loss(&mut self, rebuild: Rebuild) {
+        self.group.known.rebuild = Some(rebuild);
+        self.group.known.vote_floor = self.raft.term();
+        (self.group.store_known_members, self.group.has_unstored_loss) = (true, true);
+        self.notices.push(Notice::EntriesLost(rebuild.through));
+    }
+
     /// Takes the stored file: consensus accepts messages of these members from now on.
     pub(in crate::shard) fn known_members_stored(&mut self, stored: &KnownMembers) {
         self.group.storing_known_members = false;
+        self.group.has_unstored_loss &= stored.rebuild.is_none();
         for (&member, &incarnation) in &stored.incarnations {
             self.raft.incarnation_durable(member, incarnation);
         }

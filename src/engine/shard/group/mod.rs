@@ -41,6 +41,8 @@ pub(crate) struct Group {
     /// Whether `known` has changed since the driver was asked to store it.
     pub(crate) store_known_members: bool,
     pub(crate) storing_known_members: bool,
+    /// Set from [`Output::EntriesLost`](crate::raft::Output::EntriesLost) until the file has that loss.
+    has_unstored_loss: bool,
     /// Version of [`Effects::admission`](super::event::Effects::admission) that the driver has.
     pub(crate) admission_version: Option<(u64, PeerIncarnationsVersion, Index)>,
     /// Feature levels of the other members' builds.
@@ -78,6 +80,7 @@ impl Group {
             store_known_members: known != *stored,
             known,
             storing_known_members: false,
+            has_unstored_loss: false,
             admission_version: None,
             announced: AnnouncedLevels::default(),
             sending: Sending::default(),

@@ -452,6 +452,10 @@ impl Member {
                     self.disk.incarnations.remove(&member);
                 }
                 Output::IdentityConfirmed => self.disk.confirmed = true,
+                Output::EntriesLost(rebuild) => {
+                    self.disk.rebuild = Some(rebuild);
+                    self.disk.vote_floor = self.raft.term();
+                }
                 Output::Rebuilt => self.disk.rebuild = None,
                 Output::Committed(_)
                 | Output::SteppedDown(_)

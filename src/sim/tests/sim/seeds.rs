@@ -183,6 +183,7 @@ fn runbooks() {
             .expect("a seed"));
         passes(&report);
         assert_eq!(report.statistics.runbooks, 1);
+        assert!(runbook != Runbook::OldCopy || report.statistics.old_copies > 0);
     }
 }
 
