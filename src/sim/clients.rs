@@ -280,7 +280,7 @@ pub(super) fn kind_of(result: &Result<Response, Refusal>) -> &'static str {
         Err(Refusal::NeedsRoom(_)) => "needs room",
         Err(Refusal::SpansShards(..)) => "several shards",
         Err(Refusal::RespondLocally) => panic!("a message between members has reached a client"),
-        Err(Refusal::Corrupt) => "corrupt",
+        Err(Refusal::Corrupt | Refusal::FilesDeleted) => "corrupt",
         Err(Refusal::TooLarge) => "too large",
         Err(Refusal::Stopped) => "stopped",
         Err(Refusal::Membership(_) | Refusal::TimeoutTooShort | Refusal::NoCheckpoint) => "not so",

@@ -66,7 +66,7 @@ use self::storage::checkpoints::CheckpointLimits;
 use crate::base::limits::{RESPONSE_ESTIMATE_KEYS_MAX, SHARD_QUEUE_REQUESTS_MAX};
 use crate::base::planted::{Defect, Planted};
 use crate::base::{Feature, FeatureLevel, Incarnation, Index, Instant, MemberId, ShardId, Term};
-use crate::keyspace::auth::AuthError;
+use crate::keyspace::auth::{self, AuthError};
 use crate::keyspace::steps::Steps;
 use crate::raft::{self, Output, Raft, Windows};
 use crate::wal::Appender;
@@ -419,6 +419,7 @@ impl Shard {
         self.tick_pace(now);
         self.watch_sync(now);
         self.watch_disk_space(now);
+        self.hand_over_for_deleted_files(now);
         self.tick_budgets(now);
         self.tick_membership();
         self.take_early_writes();
@@ -456,6 +457,12 @@ impl Shard {
         }
         match request {
             Request::Read(request) => self.take_read(origin, deadline, caller, request),
+            Request::Write(WriteRequest::Auth(login @ auth::Change::Login { .. }))
+                if self.has_deleted_files() && matches!(origin, Origin::Client(_)) =>
+            {
+                let result = self.log_in_locally(&login);
+                self.answer(origin, result);
+            }
             Request::Write(mut request) => {
                 if let Err(refusal) = self.prepare(&origin, &mut request) {
                     if self.awaits_first_level()

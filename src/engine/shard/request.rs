@@ -677,6 +677,12 @@ pub enum Refusal {
     /// The corrupt alarm is raised.
     #[error("corrupt cluster")]
     Corrupt,
+    /// The files of this leader are deleted.
+    #[error(
+        "the files of this member were deleted, so it accepts no writes. Keep it running, because it may hold the last \
+         copy of the data, and follow `kontiki explain`"
+    )]
+    FilesDeleted,
     /// The encoded entry would be larger than the log accepts.
     #[error("request is too large")]
     TooLarge,

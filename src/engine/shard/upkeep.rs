@@ -255,6 +255,8 @@ impl Shard {
                             Refusal::Auth(AuthError::TooManyLookups)
                             | Refusal::Keyspace(KeyspaceError::Limit(_)),
                         ) if !knows_limits => Err(Refusal::TooLarge),
+                        // The refusal speaks of this member, and the client has reached another.
+                        Err(Refusal::FilesDeleted) => Err(Refusal::Corrupt),
                         result => result,
                     };
                     let message = PeerMessage::Forwarded {

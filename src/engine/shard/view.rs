@@ -160,12 +160,12 @@ impl Shard {
         self.requests.pending.is_empty() && self.requests.bulk.is_empty()
     }
 
-    /// Whether everything that was appended is durable and sealed, as far as the disk has room.
+    /// Whether everything that was appended is durable and sealed, as far as the disk has room and the files exist.
     #[must_use]
     pub fn is_at_rest(&self) -> bool {
         let stuck = self.storage.space.lacks_segment && self.storage.spare.is_none();
         let at_rest = stuck || !(self.storage.log.has_work() || self.storage.log.needs_seal());
-        at_rest && !self.storage.log.in_flight()
+        at_rest && !self.storage.log.in_flight() || self.has_deleted_files()
     }
 
     /// Returns whether nothing depends on prompt ticks: a lone leader without requests, leases or periodic work.

@@ -271,6 +271,7 @@ impl From<Refusal> for Status {
             Refusal::SpansShards(..)
             | Refusal::Migration(_)
             | Refusal::TimeoutTooShort
+            | Refusal::FilesDeleted
             | Refusal::NoCheckpoint => {
                 Status::new(Code::FailedPrecondition, format!("kontiki: {refusal}"))
             }

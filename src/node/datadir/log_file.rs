@@ -22,6 +22,7 @@ use rustix::param::page_size;
 
 use super::directory::is_out_of_space;
 use super::log::Parts;
+use super::presence;
 use super::segments::{SPACE_RETRY, drop_cached_pages};
 use crate::io::clock::pause;
 use crate::io::fatal::fatal;
@@ -122,7 +123,13 @@ impl From<LogFileError> for io::Error {
 
 impl LogFile {
     pub(super) fn open(path: &Path, mode: WriteMode) -> LogFile {
-        LogFile::try_open(path, mode).unwrap_or_else(|error| error.stop(path))
+        loop {
+            match LogFile::try_open(path, mode) {
+                Ok(file) => return file,
+                Err(_) if presence::is_missing() => pause(SPACE_RETRY),
+                Err(error) => error.stop(path),
+            }
+        }
     }
 
     pub(super) fn try_open(path: &Path, mode: WriteMode) -> Result<LogFile, LogFileError> {

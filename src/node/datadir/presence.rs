@@ -1,20 +1,26 @@
 //! The check that the directories of a running member are still at their paths.
 //!
 //! Open files keep working after their deletion or a lazy unmount, so nothing else notices before the next log segment.
-//! Runs on a thread of its own. Must never end the process, whose memory may hold the last copy of the data.
+//! Runs on a thread of its own, periodically and after each deletion in these directories. A missing directory must never
+//! end the process, whose memory may hold the last copy of the data.
 
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::AsRawFd as _;
+use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use kontiki_engine::base::ShardId;
+use kontiki_engine::base::limits::SEGMENT_SIZE_BYTES;
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 
-use super::directory::{DataDirectory, DirectoryError, failed, may_exist};
+use super::directory::{DataDirectory, DirectoryError, failed};
 use super::identity;
-use super::marks::Mark;
+use super::survey::segment_files;
 use crate::io::background::spawn_background;
 use crate::io::clock::pause;
 use crate::io::meters::gauges;
@@ -22,6 +28,32 @@ use crate::io::meters::gauges;
 /// Gauge with a series for each [`Absence`], in the label `reason`.
 pub(crate) const METRIC: &str = "kontiki_data_missing";
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Directories of this process's member, once they are watched.
+static WATCHED: Mutex<Presence> = Mutex::new(Presence(Vec::new()));
+static IS_DELETED: AtomicBool = AtomicBool::new(false);
+
+/// Returns whether the last check has found deleted files. Does not block.
+#[inline]
+pub(crate) fn is_deleted() -> bool {
+    IS_DELETED.load(Ordering::Relaxed)
+}
+
+/// Checks whether a directory is missing. A thread that has failed to use a path then retries, instead of ending the process.
+pub(crate) fn is_missing() -> bool {
+    check().is_some()
+}
+
+/// Returns the worst absence, with its first directory.
+fn check() -> Option<(Absence, PathBuf)> {
+    let mut presence = WATCHED.lock().unwrap_or_else(PoisonError::into_inner);
+    let worst = presence.worst();
+    IS_DELETED.store(
+        matches!(worst, Some((Absence::Deleted, _))),
+        Ordering::Relaxed,
+    );
+    worst.map(|(absence, path)| (absence, path.to_owned()))
+}
 
 /// Reason why a directory is not at its path. The worst comes last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,14 +90,15 @@ impl Absence {
         const SAVE: &str = "keep the member running, because it may hold the last copy. In its --data-dir, create \
                             shard-N/checkpoints for each shard, owned by the member's user, and run `kontiki backup` \
                             at this member. Then replace the member, or restore that backup";
-        let action = match self {
-            Self::Renamed => "Rename the directory back, and run `explain` again".to_owned(),
+        match self {
+            Self::Renamed => "Rename the directory back, and run `explain` again.".to_owned(),
             Self::Inaccessible => {
-                format!("Mount its disk, or move the directory back. If the files are lost, {SAVE}")
+                format!(
+                    "Mount its disk, or move the directory back. If the files are lost, {SAVE}."
+                )
             }
-            Self::Deleted => format!("The files are lost, so {SAVE}"),
-        };
-        format!("{action}. Act now: the member exits when it cannot create its next log segment.")
+            Self::Deleted => format!("The files are lost, so {SAVE}."),
+        }
     }
 }
 
@@ -79,7 +112,10 @@ impl Presence {
     ) -> Result<Presence, DirectoryError> {
         let mut all = vec![Watched::open(directory.path().into(), Content::Identity)?];
         for shard in shards {
-            all.push(Watched::open(directory.log_path(shard), Content::Log)?);
+            all.push(Watched::open(
+                directory.log_path(shard),
+                Content::Log(None),
+            )?);
             all.push(Watched::open(
                 directory.checkpoint_path(shard),
                 Content::Any,
@@ -89,17 +125,20 @@ impl Presence {
     }
 
     /// Starts the thread that reports each change in the log and in [`METRIC`].
-    pub(crate) fn watch(mut self) -> io::Result<()> {
+    pub(crate) fn watch(self) -> io::Result<()> {
         let help = "1 while a directory of the running member is not at its path.";
         let gauge = gauges(METRIC, help, &["reason"]);
         let series =
             Absence::ALL.map(|absence| (absence, gauge.with_label_values(&[absence.name()])));
         let mut reported = None;
-        let check = move || {
+        // A user may have no inotify instance left.
+        let deletions = self.deletions().ok();
+        *WATCHED.lock().unwrap_or_else(PoisonError::into_inner) = self;
+        let report = move || {
             loop {
-                pause(CHECK_INTERVAL);
-                let worst = self.worst();
-                let found = worst.map(|(absence, _)| absence);
+                await_deletion(deletions.as_ref());
+                let worst = check();
+                let found = worst.as_ref().map(|(absence, _)| *absence);
                 match worst {
                     _ if found == reported => continue,
                     Some((absence, path)) => tracing::error!(
@@ -116,7 +155,16 @@ impl Presence {
                 reported = found;
             }
         };
-        spawn_background("presence", check).map(drop)
+        spawn_background("presence", report).map(drop)
+    }
+
+    /// Returns a descriptor that is readable after a deletion in one of the directories.
+    fn deletions(&self) -> io::Result<OwnedFd> {
+        let events = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
+        for one in &self.0 {
+            inotify::add_watch(&events, &one.path, WatchFlags::DELETE)?;
+        }
+        Ok(events)
     }
 
     /// Returns the worst absence, with its first directory.
@@ -127,11 +175,23 @@ impl Presence {
     }
 }
 
+/// Waits for a deletion, at most until the next periodic check.
+fn await_deletion(deletions: Option<&OwnedFd>) {
+    let Some(events) = deletions else {
+        return pause(CHECK_INTERVAL);
+    };
+    let timeout = CHECK_INTERVAL.try_into().expect("a second fits");
+    if poll(&mut [PollFd::new(events, PollFlags::IN)], Some(&timeout)) != Ok(0) {
+        let _ignored = rustix::io::read(events, &mut [0; 4_096]);
+    }
+}
+
 /// Files that a directory must have.
 enum Content {
     Identity,
-    Log,
-    /// The log's directory was seen empty. A later segment does not bring the log back; only its own files do.
+    /// Segments, with the newest one that was seen.
+    Log(Option<File>),
+    /// All segments were deleted. Neither a later segment nor a copy brings back the open one.
     LostLog,
     Any,
 }
@@ -173,15 +233,28 @@ impl Watched {
     }
 
     fn is_emptied(&mut self) -> bool {
-        let is_empty = |mut entries: fs::ReadDir| entries.next().is_none();
-        match self.content {
+        match &mut self.content {
             Content::Identity => !identity::exists(&self.path),
-            Content::Log if self.path.read_dir().is_ok_and(is_empty) => {
-                self.content = Content::LostLog;
-                true
+            Content::Log(seen) => {
+                let Ok(mut segments) = segment_files(&self.path) else {
+                    return false;
+                };
+                // A start removes a short spare.
+                segments.retain(|file| file.size_bytes == SEGMENT_SIZE_BYTES);
+                if let Some(newest) = segments.last() {
+                    let opened = File::open(self.path.join(newest.sequence.file_name()));
+                    *seen = opened.ok().or(seen.take());
+                    return false;
+                }
+                let metadata = seen.as_ref().and_then(|file| file.metadata().ok());
+                let is_lost = metadata.is_some_and(|metadata| metadata.nlink() == 0);
+                if is_lost {
+                    self.content = Content::LostLog;
+                }
+                is_lost
             }
-            Content::LostLog => !may_exist(&Mark::OWNER.path(&self.path)),
-            Content::Log | Content::Any => false,
+            Content::LostLog => true,
+            Content::Any => false,
         }
     }
 
@@ -207,7 +280,10 @@ mod tests {
             .unwrap();
         let shards = [ShardId(0), ShardId(1)];
         for shard in shards {
-            fs::write(directory.log_directory(shard).unwrap().join("1.wal"), "").unwrap();
+            let log = directory.log_directory(shard).unwrap();
+            let segment = File::create(log.join("0000000000000001.wal")).unwrap();
+            segment.set_len(SEGMENT_SIZE_BYTES).unwrap();
+            fs::write(log.join("owner"), "").unwrap();
             directory.checkpoint_directory(shard).unwrap();
         }
         fs::write(directory.path().join(identity::FILE), "").unwrap();
@@ -237,6 +313,7 @@ mod tests {
             ("mv data other", "renamed data"),
             ("cp -a other data", "renamed data"),
             ("rm -r data; ln -s other data", ""),
+            ("mv log/shard-0/wal/*.wal .", ""),
             ("mv log/shard-1 moved", "renamed log/shard-1/wal"),
         ]);
     }
@@ -254,9 +331,9 @@ mod tests {
             "deleted data/shard-1/checkpoints",
         )]);
         check(&[
-            ("rm log/shard-1/wal/*", "deleted log/shard-1/wal"),
-            ("touch log/shard-1/wal/2.wal", "deleted log/shard-1/wal"),
-            ("touch log/shard-1/wal/owner", ""),
+            ("cp -a log/shard-1/wal copy", ""),
+            ("rm log/shard-1/wal/*.wal", "deleted log/shard-1/wal"),
+            ("cp copy/* log/shard-1/wal", "deleted log/shard-1/wal"),
         ]);
     }
 }

@@ -201,19 +201,21 @@ impl Worker {
         }
     }
 
-    /// Responds to one request, and retries while the disk is full. Returns false if the log is gone meanwhile.
+    /// Responds to one request, and retries while the disk is full or the directory is missing. Returns false if the log is
+    /// gone meanwhile.
     fn prepare(&mut self, sequence: u64, path: PathBuf, requests: &Receiver<Request>) -> bool {
         let mut told = false;
         loop {
-            let error = match self.make(sequence, &path) {
+            let lack_of_space = match self.make(sequence, &path) {
                 Ok(segment) => return self.answer(DiskResponse::Ready(segment)),
                 Err(error) if error.is_out_of_space() && self.recycled.free_now() => continue,
-                Err(error) if error.is_out_of_space() => error,
+                Err(error) if error.is_out_of_space() => Some(error),
+                Err(_) if super::presence::is_missing() => None,
                 Err(error) => {
                     return self.answer(DiskResponse::Failed { sequence, error });
                 }
             };
-            if !told {
+            if let Some(error) = lack_of_space.filter(|_| !told) {
                 tracing::info!(
                     "no disk space for a new log segment; waiting for a checkpoint to free an old one: {error}"
                 );

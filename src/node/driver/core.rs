@@ -38,8 +38,8 @@ use super::timing::Timing;
 use super::waits::Waits;
 use crate::datadir::checkpoint::{CheckpointResponse, CheckpointThread};
 use crate::datadir::log::{LogDone, LogWriter};
-use crate::datadir::removed;
 use crate::datadir::segments::{DiskResponse, DiskThread, PreparedSegment};
+use crate::datadir::{presence, removed};
 use crate::io::clock::Clock;
 use crate::io::executor::{Queue, Sleep, poll_timer, run_first, sleep, yield_if_needed};
 use crate::io::fatal::fatal;
@@ -358,6 +358,9 @@ impl Turns {
             self.core.demand.has_watches(self.core.shard.id()),
         );
         self.core.shard.begin_turn(now);
+        self.core
+            .shard
+            .set_files_deleted(presence::is_deleted(), now);
         let mut steps = self
             .core
             .shard

@@ -22,6 +22,7 @@ use super::log_reads::LogReads;
 use crate::datadir::diverged;
 use crate::datadir::known;
 use crate::datadir::log::WriteMode;
+use crate::datadir::presence;
 use crate::io::background::spawn_background;
 use crate::io::clock::{Clock, pause};
 use crate::io::executor::{Sleep, poll_timer, sleep};
@@ -279,12 +280,12 @@ impl Group {
     }
 }
 
-/// Stores the file about members, and waits while the disk is full: the shard acts on it only afterwards.
+/// Stores the file about members, and waits while the disk is full or the directory is missing: the shard acts on it only afterwards.
 fn store_known_members(directory: &Path, known: &KnownMembers) {
     loop {
         match known::store(directory, known) {
             Ok(()) => return,
-            Err(error) if error.is_out_of_space() => {
+            Err(error) if error.is_out_of_space() || presence::is_missing() => {
                 pause(SPACE_RETRY);
             }
             Err(error) => fatal(error),

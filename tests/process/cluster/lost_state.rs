@@ -8,9 +8,10 @@ use std::process::Command;
 use kontiki_harness::client::block_on;
 use kontiki_harness::server::Server;
 
-use crate::cluster::group::{Group, TIME_MAX, eventually, program, wait_for, wait_for_text};
+use crate::cluster::group::{Group, TIME_MAX, eventually, program, put, wait_for, wait_for_text};
 
 const FIRST: &str = "checkpoints/received-0000000000000002";
+const ROOT: &str = "--user=root:pw";
 const SEGMENT: &str = "shard-0/wal/0000000000000001.wal";
 
 /// Runs a command on the directory of a stopped member. Returns its exit code and its output.
@@ -342,16 +343,13 @@ fn restored_cluster() {
     assert_eq!(fs::read(&path).expect("still there"), short);
 }
 
-/// Goal: a running member reports a renamed and then a deleted directory, and the steps of its advice save its data.
+/// Goal: a running member reports a renamed and then a deleted directory, and accepts writes only in the first case.
+/// The steps of its advice save its data, with a password.
 #[test]
 fn running_member_notices_lost_files() {
     let mut group = Group::prepare("vanished", 1, &["--shard-prefixes=p/"]);
     group.start_missing();
     let (data, moved) = (group.options[0].data_dir.clone(), group.home().join("m"));
-    // A member that is creating its spare segment would exit.
-    for shard in ["shard-0", "shard-1"] {
-        eventually(|| data.join(shard).join("wal/0000000000000002.wal").exists());
-    }
     wait_for(|| group.ctl(0, "explain"));
     let explain = |reason: &str| {
         let series = format!("kontiki_data_missing{{reason=\"{reason}\"}}");
@@ -368,22 +366,100 @@ fn running_member_notices_lost_files() {
         said.contains("Rename the directory back") && !said.contains("replace"),
         "{said}"
     );
+    for words in ["put k last", "put p/k last"] {
+        group.ctl(0, words).expect("a put");
+    }
     fs::rename(&moved, &data).expect("renamed");
     wait_for(|| group.ctl(0, "explain"));
+    for words in ["user add root:pw", "auth enable"] {
+        group.ctl(0, words).expect("a change");
+    }
 
-    fs::remove_dir_all(&data).expect("removed");
+    // The member may be creating a file.
+    eventually(|| fs::remove_dir_all(&data).is_ok());
     let said = explain("deleted");
     assert!(said.contains("shard-N/checkpoints"), "{said}");
-    let save = format!("backup {}", group.home().join("early").display());
+    for write in ["put k lost", "put p/k lost", "del k", "lease grant 9"] {
+        let said = group.ctl(0, &format!("{ROOT} {write}")).expect_err(write);
+        assert!(said.contains("it accepts no writes"), "{said}");
+    }
+    assert_serves(&group, 0, &format!("k {ROOT}"), "last");
+    assert_eq!(
+        group.ctl(0, &format!("{ROOT} alarm list")).as_deref(),
+        Ok("")
+    );
+    let saved = group.home().join("saved");
+    let save = format!("{ROOT} backup {}", saved.display());
     let said = group.ctl(0, &save).expect_err("no checkpoint");
     assert!(said.contains("keep it running"), "{said}");
     for shard in ["shard-0", "shard-1"] {
         fs::create_dir_all(data.join(shard).join("checkpoints")).expect("made");
     }
-    let saved = backup(&group, "last");
+    group.ctl(0, &save).expect("a backup");
     group.kill(0);
     restore_anew(&group, 0, &saved);
     group.start_missing();
-    assert_serves(&group, 0, "k", "last");
-    assert_serves(&group, 0, "p/k", "last");
+    for key in ["k", "p/k"] {
+        assert_serves(&group, 0, &format!("{key} {ROOT}"), "last");
+    }
+}
+
+/// Goal: a leader whose files are deleted hands over. As the last member, it gets
+/// no advice to restart, and a password is enough for its snapshot.
+#[test]
+fn deleted_member_of_a_cluster() {
+    let mut group = Group::start("deleted", &[]);
+    let (old, _) = block_on(group.leader());
+    let data = group.options[old].data_dir.clone();
+    eventually(|| fs::remove_dir_all(&data).is_ok());
+    eventually(|| block_on(group.leader()).0 != old);
+    let new = block_on(group.leader()).0;
+    for words in ["put k kept", "user add root:pw", "auth enable"] {
+        group.ctl(old, words).expect("a majority is intact");
+    }
+    assert_eq!(
+        group.ctl(new, &format!("{ROOT} alarm list")).as_deref(),
+        Ok("")
+    );
+    assert_serves(&group, old, &format!("k {ROOT}"), "kept");
+
+    (0..3)
+        .filter(|member| *member != old)
+        .for_each(|member| group.kill(member));
+    eventually(|| group.metric(old, "etcd_server_has_leader") == 0.0);
+    let said = group
+        .ctl(old, &format!("{ROOT} explain"))
+        .expect_err("a problem");
+    assert!(
+        said.contains("it has no leader") && !said.contains("--force-new-cluster"),
+        "{said}"
+    );
+    fs::create_dir_all(data.join("shard-0/checkpoints")).expect("made");
+    let saved = group.home().join("saved.db");
+    let save = format!("{ROOT} snapshot save {}", saved.display());
+    group.ctl(old, &save).expect("a snapshot");
+    let mut restored = Group::prepare("rescued", 1, &[]);
+    restore_anew(&restored, 0, &saved);
+    restored.start_missing();
+    assert_serves(&restored, 0, &format!("k {ROOT}"), "kept");
+}
+
+/// Goal: a follower whose files are deleted keeps running and serves reads when its log needs the next segment.
+/// It still stops on request.
+#[test]
+fn deleted_follower_outlasts_its_segment() {
+    let mut group = Group::start("outlasts", &[]);
+    let (leader, _) = block_on(group.leader());
+    let follower = (leader + 1) % 3;
+    group.ctl(follower, "put k kept").expect("a put");
+    eventually(|| fs::remove_dir_all(&group.options[follower].data_dir).is_ok());
+    block_on(async {
+        let (client, value) = (group.client(leader).await, "v".repeat(1 << 20));
+        for _ in 0..66 {
+            put(&client, "large", &value).await.expect("a put");
+        }
+    });
+    wait_for_text(&group.options[follower].log, "has not completed a write");
+    assert_serves(&group, follower, "k --consistency=s", "kept");
+    stop(&mut group, follower);
 }

@@ -111,11 +111,14 @@ impl Shard {
         }
     }
 
-    /// Lets a follower acknowledge only the entries that it will apply soon.
+    /// Lets a follower acknowledge only the entries that it will apply soon. With deleted files it acknowledges only
+    /// committed ones, so that no majority depends on it.
     pub(in crate::shard) fn limit_acknowledgements(&mut self) {
         let size_bytes = UNAPPLIED_APPENDS_MAX * self.settings.windows.append_bytes_max;
         let last = self.state.applier.last_within(size_bytes);
         self.group.pace.has_withheld |= last.is_some();
+        let committed = self.has_deleted_files().then(|| self.raft.commit());
+        let last = last.into_iter().chain(committed).min();
         self.raft.limit_acknowledgements(last, &mut self.outputs);
     }
 }

@@ -107,17 +107,18 @@ impl Shard {
         }
     }
 
-    /// Returns whether leadership must not come to this member: its disk is full, it stops, or it cannot follow the root
-    /// shard.
+    /// Returns whether leadership must not come to this member: its disk is full, its files are deleted, it stops, or it
+    /// cannot follow the root shard.
     pub(super) fn is_unfit_to_lead(&self) -> bool {
         self.storage.is_full()
+            || self.has_deleted_files()
             || self.stopping
             || self.group.preference.is_leaving
             || !self.reaches_root()
     }
 
     /// Returns whether a follower is fit to lead, by its last report. A follower without a report counts as fit.
-    pub(super) fn is_fit_to_lead(&self, id: MemberId) -> bool {
+    pub(in crate::shard) fn is_fit_to_lead(&self, id: MemberId) -> bool {
         self.group.budgets.may_lead(id) && !self.state.cluster.leaving_at_head().contains(&id)
     }
 

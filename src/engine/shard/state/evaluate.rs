@@ -127,6 +127,7 @@ impl Shard {
             && self.storage.log.staged_bytes() < SHARD_STAGED_BYTES_MAX / 2
             && !self.group.transfers.holds_writes()
             && !self.awaits_larger_leader()
+            && !self.awaits_intact_leader()
             && !self.awaits_first_responses()
             && self.has_auth()
             && !self.requests.announcement.is_unsent()
@@ -260,6 +261,10 @@ impl Shard {
     }
 
     pub(in crate::shard) fn start_write(&mut self, write: QueuedWrite, steps: &mut Steps) {
+        if self.refuses_for_deleted_files(&write.request) {
+            // Not at the head, which may never be committed.
+            return self.finish(write.key, Err(Refusal::FilesDeleted));
+        }
         if self.group.has_peers {
             // The next leader may have to evaluate it again.
             self.requests.pending.keep_write(&write);

@@ -1,6 +1,7 @@
-//! This member's own disk and memory: checkpoints, damaged segments, a full file system, slow syncs, and the budget.
+//! This member's own disk and memory: checkpoints, damaged segments, deleted files, a full file system, slow syncs, and the budget.
 
 pub mod checkpoints;
+mod deleted;
 pub(crate) mod memory;
 pub(crate) mod repair;
 pub(crate) mod space;
@@ -12,6 +13,7 @@ use self::repair::Repair;
 use self::space::DiskSpace;
 use self::stall::SyncWatch;
 use super::event::LogEffect;
+use crate::base::Instant;
 use crate::wal::{Appender, Commit, Durable, PreparedSegment, SegmentOpening};
 
 /// The log and the checkpoints of this member.
@@ -29,6 +31,8 @@ pub(crate) struct Storage {
     pub(crate) repair: Repair,
     /// Duration of the sync in flight.
     pub(crate) sync: SyncWatch,
+    /// Time since which files of this member are deleted.
+    deleted_since: Option<Instant>,
 }
 
 impl Storage {
@@ -47,6 +51,7 @@ impl Storage {
             checkpoints: Checkpoints::new(limits, last),
             repair: Repair::default(),
             sync: SyncWatch::default(),
+            deleted_since: None,
         }
     }
 

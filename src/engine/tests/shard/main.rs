@@ -7,6 +7,7 @@ mod bulk_writes;
 mod checkpoints;
 mod cluster;
 mod costs;
+mod deleted;
 mod driver;
 mod failover;
 mod fitness;

@@ -84,6 +84,11 @@ impl Facts {
             );
         }
         if let Some(absence) = missing_data(&self.metrics) {
+            // Their usual remedies include restarts.
+            for other in &mut found {
+                other.advice =
+                    "Keep this member running, and solve the first problem first.".to_owned();
+            }
             let fact = format!("it cannot start again, because {}", absence.fact());
             found.insert(0, finding(fact, absence.remedy()));
         }

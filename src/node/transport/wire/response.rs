@@ -274,7 +274,7 @@ impl ToMirror<Refusal> for event::Refusal {
             | Of::Keyspace(Keyspace::LeaseExists) => Refusal::TimedOut,
             Of::TooManyRequests | Of::NeedsRoom(_) => Refusal::TooManyRequests,
             Of::NoSpace => Refusal::NoSpace,
-            Of::Corrupt => Refusal::Corrupt,
+            Of::Corrupt | Of::FilesDeleted => Refusal::Corrupt,
             Of::TooLarge | Of::Keyspace(Keyspace::Limit(_)) => Refusal::TooLarge,
             Of::Stopped => Refusal::Stopped,
             Of::Membership(refusal) => Refusal::Membership(refusal.to_mirror()),
