@@ -561,3 +561,51 @@ fn deployment_of_fe540ff2() {
         assert_eq!(value.as_deref(), Ok("k\nrestored\n"), "{name}");
     }
 }
+
+/// Goal: the directly written logs of 0.4.0 give the same keys and hash, in each mode of the log.
+#[test]
+fn three_members_of_cb80554e() {
+    let members = [
+        ("a", "three/a", 31_301),
+        ("b", "three/b", 31_311),
+        ("c", "three/c", 31_321),
+    ];
+    for mode in ["mapped", "written", "direct"] {
+        let flag = format!("--wal-write={mode}");
+        let group = start("cb80554e-three.tar.xz", &members, &[&flag]);
+        for member in 0..3 {
+            assert_eq!(listed(&group, member, "/app/"), 48, "{mode} {member}");
+            let hash = run_as_root(&group, member, "ctl endpoint hashkv --rev=59");
+            assert!(hash.ends_with(", 725747884, 59\n"), "{hash}");
+        }
+        let compacted = group.ctl(0, "--user=root:rootpw get /app/ --rev=29");
+        assert!(compacted.is_err_and(|text| text.contains("has been compacted")));
+        check_users_and_leases(&group);
+    }
+}
+
+/// Goal: the checkpoint and the snapshot of 0.4.0 are read.
+#[test]
+fn checkpoint_and_snapshot_of_cb80554e() {
+    let group = unpack("cb80554e-three.tar.xz", 1, &[]);
+    let report = run(&group, "verify --data-dir=three/b").expect("no fault");
+    for fact in ["up to index 114", "82587 bytes"] {
+        assert!(report.contains(fact), "{report}");
+    }
+    let copy = restore_saved(&group, "snapshot.db", &[]);
+    assert_eq!(listed(&copy, 0, "/app/"), 35);
+    check_users_and_leases(&copy);
+}
+
+/// Goal: the inventory, the CA and the data of a deployment of 0.4.0 are read. The keys of this archive protect nothing.
+/// `TestReleasedHostSettings` puts its other files on a host.
+#[test]
+fn deployment_of_cb80554e() {
+    let group = unpack("cb80554e-deploy.tar.xz", 1, &[]);
+    run(&group, "deploy deploy/inventory.yaml --issue=bob").expect("a certificate");
+    let data = "--data-dir=deploy/a/var/lib/kontiki/data";
+    let log = "--wal-dir=deploy/log-disk/kontiki/log-20270105T122813Z-Toh2";
+    run(&group, &format!("backup saved {data} {log}")).expect("a backup");
+    let value = restore_saved(&group, "saved", &[]).ctl(0, "get k");
+    assert_eq!(value.as_deref(), Ok("k\ndirect\n"));
+}

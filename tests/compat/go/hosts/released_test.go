@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	"kontiki/tests/member"
@@ -37,9 +38,12 @@ func unpackSample(t *testing.T, commit string) sample {
 	return s
 }
 
-// install puts the files on the hosts, with their times.
+// install puts the files on the hosts, with their times. Not every sample has a client host.
 func (s sample) install() {
 	for name, each := range map[string]*host{"a": s.member, "app": s.client} {
+		if _, err := os.Stat(s.home + "/" + name); name == "app" && err != nil {
+			continue
+		}
 		run(each.t, "mv", s.home+"/"+name, each.root+"/sample")
 		// The sample has neither the program nor the owners of its files.
 		each.run(`cp --archive /sample/* /; install /versions/current/bin/kontiki /usr/bin
@@ -116,6 +120,32 @@ func TestReleasedHostLayout(t *testing.T) {
 
 	run(t, program, "deploy", s.inventory, "--apply", "--restore", "a:/var/lib/kontiki-backups/unconfirmed-871a89b45922e8ba.db")
 	s.takeOver(gateway)
+}
+
+// TestReleasedHostSettings: this version takes over a deployment of cb80554e without a change of its settings, and its mark of
+// lost data still allows a removal.
+func TestReleasedHostSettings(t *testing.T) {
+	s, program := unpackSample(t, "cb80554e"), member.Subject(t).Binary
+	h := s.member
+	s.install()
+	run(t, "mv", s.home+"/log-disk", h.root+"/log-disk")
+	run(t, "mv", s.home+"/data-lost", h.root+"/data-lost")
+	h.run("mkdir /mnt/log; chown -R kontiki: /log-disk/kontiki; mount --bind /log-disk /mnt/log")
+
+	if plan := run(t, program, "deploy", s.inventory); strings.Contains(plan, "WAL_WRITE") || strings.Contains(plan, "wal-write") ||
+		strings.Contains(strings.ToLower(plan), "pprof") {
+		t.Errorf("the plan changes a setting:\n%s", plan)
+	}
+	run(t, program, "deploy", s.inventory, "--apply")
+	contains(t, run(t, program, "ctl", "get", "k", "--endpoints=https://127.0.0.2:2379", "--cacert", s.home+"/main.pki/ca.crt",
+		"--cert", s.home+"/main.pki/root.pem", "--key", s.home+"/main.pki/root.pem", "--command-timeout=60s", "--dial-timeout=60s"),
+		"k\ndirect")
+
+	h.run("systemctl stop kontiki; mv /var/lib/kontiki /var/lib/unmounted")
+	_, err := try(program, "deploy", s.inventory, "--apply", "--remove", "--delete-data")
+	contains(t, fmt.Sprint(err), "data-lost")
+	h.run("cp /data-lost /etc/kontiki")
+	run(t, program, "deploy", s.inventory, "--apply", "--remove", "--delete-data")
 }
 
 // routeLoopback lets the test and another host reach a loopback address of the owner, over the bridge.

@@ -127,6 +127,30 @@ fn causes_and_comparison_of_fe540ff2() {
     assert!(has_line(&report, &["put:", "4.12", "1.08"]), "{report}");
 }
 
+/// Goal: the results of `benchmark` and of `--generators`, as cb80554e wrote them, give the same figures.
+#[test]
+fn benchmark_and_generators_of_cb80554e() {
+    let check = |file: &str, lines: &[&[&str]]| {
+        let report = printed(["report", "--verbose", file]);
+        for words in lines {
+            assert!(has_line(&report, words), "{words:?}: {report}");
+        }
+    };
+    check(
+        "benchmark.json",
+        &[&["727", "460", "996/s."], &["19.1", "254"]],
+    );
+    check(
+        "generators.json",
+        &[
+            &["put", "600"],
+            &["10.77.0.4", "973"],
+            &["10.77.0.5", "1.03"],
+        ],
+    );
+    check("lost.json", &[&["put", "262"], &["10.77.0.5", "lost:"]]);
+}
+
 /// Goal: the runs of two programs never become one result.
 #[test]
 fn merge_needs_one_target() {
