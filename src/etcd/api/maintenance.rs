@@ -38,6 +38,9 @@ pub struct SnapshotResponse {
     /// In the last message, the founding number of the snapshot's history id. Zero if it is unknown.
     #[prost(fixed64, tag = "10000")]
     pub history: u64,
+    /// Beside `history`: whether a leader has confirmed that the snapshot has all acknowledged writes.
+    #[prost(bool, tag = "10001")]
+    pub is_confirmed: bool,
 }
 
 /// Decodes a request for a snapshot.
@@ -74,9 +77,11 @@ pub fn snapshot_response(
     blob: &[u8],
     remaining_bytes: u64,
     history: u64,
+    is_confirmed: bool,
 ) -> Result<Bytes, RpcStatus> {
     convert::frame(&SnapshotResponse {
         history,
+        is_confirmed,
         remaining_bytes,
         blob: Bytes::copy_from_slice(blob),
         version: version::STORAGE.to_owned(),

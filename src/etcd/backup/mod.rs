@@ -23,7 +23,7 @@ pub mod records;
 pub mod runs;
 #[cfg(test)]
 mod tests;
-mod v2;
+pub mod v2;
 
 use std::io;
 

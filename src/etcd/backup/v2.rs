@@ -9,7 +9,7 @@ use super::buckets::{Sink, put};
 use super::export::ExportError;
 use super::import::{ImportError, damaged};
 
-const BUCKET: &str = "kontikiV2";
+pub const BUCKET: &str = "kontikiV2";
 
 /// Number of the rows that a sink has. The first row begins the bucket.
 #[derive(Default)]

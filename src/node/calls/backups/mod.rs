@@ -321,7 +321,7 @@ impl Work {
             for blob in ready[..whole].chunks(SNAPSHOT_BLOB_BYTES) {
                 remaining_bytes -= blob.len() as u64;
                 digest.update(blob);
-                let message = || maintenance::snapshot_response(blob, remaining_bytes, 0);
+                let message = || maintenance::snapshot_response(blob, remaining_bytes, 0, false);
                 if self.outbox.send(message).is_err() {
                     return ControlFlow::Break(());
                 }
@@ -329,8 +329,9 @@ impl Work {
             ready.drain(..whole);
             ControlFlow::Continue(())
         })?;
+        let is_confirmed = history != 0 && self.running.confirmation == Confirmation::Succeeded;
         self.outbox
-            .send(|| maintenance::snapshot_response(&digest.bytes(), 0, history))?;
+            .send(|| maintenance::snapshot_response(&digest.bytes(), 0, history, is_confirmed))?;
         tracing::info!(size_bytes, "successfully sent database snapshot to client");
         Ok(())
     }
