@@ -64,7 +64,7 @@ pub(crate) fn restore(command: &RestoreCommand) -> Result<String, RestoreError> 
     progress::show_io("restoring", || server::restore(command))
 }
 
-/// Returns the complete backup with the last name in a directory that is not itself a backup.
+/// Returns the complete backup with the last name in a directory that is not itself a backup. Prefers confirmed ones.
 fn newest_inside(directory: &Path) -> Option<PathBuf> {
     let has_manifest = |path: &Path| path.join("manifest.json").exists();
     if has_manifest(directory) {
@@ -77,7 +77,10 @@ fn newest_inside(directory: &Path) -> Option<PathBuf> {
         .map(|entry| entry.path());
     paths
         .filter(|path| has_manifest(path) && path.extension() != Some("part".as_ref()))
-        .max()
+        .max_by_key(|path| {
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            (!name.starts_with("unconfirmed"), path.clone())
+        })
 }
 
 impl Arguments {

@@ -6,12 +6,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use kontiki_client::{Client, ClientError, Request as _, TICK, now};
+use kontiki_engine::keyspace::v2::Item;
 use kontiki_etcd::api::maintenance::{SnapshotRequest, SnapshotResponse};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::pb::kontiki::{Shard, ShardsRequest};
 use kontiki_etcd::api::status::Code;
 use kontiki_etcd::backup::bbolt::{self, FileError};
 use kontiki_etcd::backup::digest::FileDigest;
+use kontiki_etcd::backup::v2;
 use kontiki_node::datadir::checkpoint::PacedFile;
 use kontiki_node::datadir::private;
 use kontiki_node::io::random::random_u64;
@@ -22,10 +24,23 @@ pub(crate) const CORRUPT_SOURCE: &str = "\
 the source has a CORRUPT alarm. After `kontiki migrate finish`, its data is stale: set --endpoints to the new cluster. \
 Otherwise check its members";
 
+/// Index of a v2 tree that has never changed.
+pub(crate) const V2_INDEX_FIRST: u64 = 1;
+
 pub(crate) type Database<'a> = bbolt::File<'a, PacedFile>;
 
 pub(crate) fn open_database(file: &PacedFile) -> Result<Database<'_>, FileError> {
     Database::open(file, file.0.metadata()?.len())
+}
+
+/// Returns the index of a snapshot's v2 tree.
+pub(crate) fn v2_index(snapshot: &Database<'_>) -> Result<u64, FileError> {
+    let mut root = None;
+    snapshot.bucket(v2::BUCKET, &mut |_, row| {
+        root = root.take().or_else(|| Item::from_row(row));
+        Ok::<_, FileError>(())
+    })?;
+    Ok(root.map_or(V2_INDEX_FIRST, |root| root.modified))
 }
 
 /// Returns the shards of a cluster. An etcd has one, also behind a member that passes its clients through.

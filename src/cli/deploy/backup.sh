@@ -5,7 +5,7 @@
 set -eu
 cd "$STATE_DIRECTORY"
 export ETCDCTL_ENDPOINTS="$1" ETCDCTL_CACERT=/etc/kontiki/ca.crt ETCDCTL_CERT=/etc/kontiki/backup.pem ETCDCTL_KEY=/etc/kontiki/backup.pem
-labels="history-id lineage.json"
+labels="history-id lineage.json revisions"
 times=$(ls | sed -n 's/^snapshot-\([0-9T.]*Z\)\.db$/\1/p')
 
 # The member may be restarting. A third argument marks the only retry.
@@ -15,32 +15,38 @@ retry() {
     exec /bin/sh /etc/kontiki/backup.sh "$@" retry
 }
 
-rm -rf incomplete incomplete.part
-for time in $times; do
-    mkdir -p "incomplete/backup-$time"
+# placeholder SNAPSHOT NAME
+placeholder() {
+    mkdir -p "incomplete/$2"
+    if [ -d "$1" ]; then ln -s "$PWD/$1"/shard-*.db "incomplete/$2"; else ln -s "$PWD/$1" "incomplete/$2/shard-0.db"; fi
     for label in $labels; do
-        if [ -r ".snapshot-$time.db.$label" ]; then cp ".snapshot-$time.db.$label" "incomplete/backup-$time/$label"; fi
+        if [ -r ".$1.$label" ]; then cp ".$1.$label" "incomplete/$2/$label"; fi
     done
-done
-# A member also sends a snapshot while it is cut off. Unlike a health check, this read passes alarms and migrations.
-has_majority=true
-kontiki ctl --local member list >/dev/null || has_majority=false
-output=$(kontiki backup "$PWD/incomplete" --keep "$2" 2>&1) || {
-    echo "$output" >&2
-    retry "$@"
 }
 
+rm -rf incomplete incomplete.part
+for time in $times; do placeholder "snapshot-$time.db" "backup-$time"; done
+for name in unconfirmed*.db; do [ ! -e "$name" ] || placeholder "$name" "${name%.db}"; done
+# Up to 0.4.0, a backup also succeeds at a member that is cut off. Unlike a health check, this read passes alarms and migrations.
+is_confirmed=true
+kontiki ctl --local member list >/dev/null || is_confirmed=false
+output=$(kontiki backup "$PWD/incomplete" --keep "$2" 2>&1) || is_confirmed=false
+output=$(echo "$output" | sed 's|/incomplete||; s/backup-\([0-9T.]*Z\)/snapshot-\1.db/g; s|/unconfirmed[-0-9a-f]*|&.db|')
+$is_confirmed || echo "$output" >&2
+
+# A failed backup may still have saved the last copy of the data.
 saved=$(dirname incomplete/*/manifest.json)
+[ -e "${saved%.part}/manifest.json" ] || retry "$@"
 data=$saved
 [ -e "$saved/shard-1.db" ] || data=$saved/shard-0.db
 unconfirmed=$(unconfirmed_name "$(cat "$saved/history-id" 2>/dev/null)")
-if ! $has_majority; then
+if ! $is_confirmed; then
     # A rename replaces only a file.
     [ ! -d "$unconfirmed" ] || mv "$unconfirmed" incomplete
     mv -T "$data" "$unconfirmed"
     sync .
     rm -rf incomplete
-    echo "The member reaches no majority, so $PWD/$unconfirmed may lack writes: check its peers" >&2
+    echo "$PWD/$unconfirmed may lack writes: the member reaches no majority, or has an alarm" >&2
     retry "$@"
 fi
 
@@ -50,14 +56,14 @@ for label in $labels; do
     [ -e "$saved/$label" ] || continue
     cp "$saved/$label" ".$new.$label"
     sync ".$new.$label"
-    has_history=true
+    [ "$label" = revisions ] || has_history=true
 done
 mv -T "$data" "$new"
 sync .
-echo "$output" | sed 's|/incomplete||; s/backup-\([0-9T.]*Z\)/snapshot-\1.db/g'
+echo "$output"
 
 if $has_history; then
-    [ ! -e "$unconfirmed" ] || mv "$unconfirmed" incomplete
+    [ ! -e "$unconfirmed" ] || [ -e "incomplete/${unconfirmed%.db}" ] || mv "$unconfirmed" incomplete
     for time in $times; do
         # After a crash, a partly removed directory must not look complete.
         [ -e "incomplete/backup-$time" ] || mv "snapshot-$time.db" ".snapshot-$time.db".* incomplete

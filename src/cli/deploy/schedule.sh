@@ -4,7 +4,7 @@ timer=/etc/systemd/system/kontiki-backup.timer
 metrics=/var/lib/kontiki-metrics
 data_mark=/etc/kontiki/data-since
 
-# unconfirmed_name HISTORY: names the last snapshot without a majority. The next snapshot of that history replaces it.
+# unconfirmed_name HISTORY: names the snapshot with the highest revisions among those without a majority.
 unconfirmed_name() {
     echo "unconfirmed${1:+-$1}.db"
 }

@@ -2,6 +2,7 @@
 
 mod histories;
 mod proofs;
+mod stale;
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -157,6 +158,14 @@ pub(super) fn files(directory: &Path, end: &str) -> Vec<PathBuf> {
     paths.retain(|path| path.to_string_lossy().ends_with(end));
     paths.sort();
     paths
+}
+
+fn put_v2(group: &Group, key: &str, value: &str) {
+    let page = group.exchange(
+        0,
+        &format!("PUT /v2/keys/{key}?value={value} HTTP/1.0\r\n\r\n"),
+    );
+    assert!(page.contains(r#""action":"set""#), "{page}");
 }
 
 fn grant(group: &Group, seconds: u32) -> String {

@@ -1,4 +1,5 @@
 //! Removal of old objects. Must never remove what a point after the cutoff needs, or a timeline of another history.
+//! Must never remove a timeline for one with lower revisions.
 
 use std::collections::BTreeSet;
 
@@ -29,11 +30,14 @@ impl Archive {
             }
         }
         let all = BTreeSet::from_iter(snapshots.iter().map(|snapshot| snapshot.0));
-        let others = numbers_text(all.difference(&own_timelines(&snapshots)).copied());
+        let others = numbers_text(
+            all.difference(&own_timelines(&catalog, &snapshots))
+                .copied(),
+        );
         if !others.is_empty() {
             note(&format!(
-                "retention keeps the timelines of another or an unknown history: {others}. When you no longer need a \
-                 timeline, delete the objects whose names begin with its id"
+                "retention keeps the timelines with higher revisions, or of another or an unknown history: {others}. When \
+                 you no longer need a timeline, delete the objects whose names begin with its id"
             ));
         }
         // Manifests come first. So after a kill, no snapshot lacks its parts or its segments.
@@ -71,7 +75,7 @@ pub(super) fn expired(
     let Some((_, newest_ms, _)) = snapshots.last() else {
         return Vec::new();
     };
-    let own = own_timelines(snapshots);
+    let own = own_timelines(catalog, snapshots);
     let oldest_needed = oldest_needed(catalog, snapshots, cutoff_ms);
     let begin = oldest_needed.unwrap_or_default();
     let kept: Vec<_> = snapshots
@@ -118,7 +122,7 @@ fn oldest_needed(
     snapshots: &[(i64, i64, Manifest)],
     cutoff_ms: i64,
 ) -> Option<(i64, i64)> {
-    let own = own_timelines(snapshots);
+    let own = own_timelines(catalog, snapshots);
     let found = snapshots.iter().rfind(|(timeline, taken_ms, manifest)| {
         let parts = manifest.all_parts(*timeline, *taken_ms);
         *taken_ms <= cutoff_ms && own.contains(timeline) && catalog.require(&parts).is_ok()
@@ -126,8 +130,9 @@ fn oldest_needed(
     found.map(|(timeline, taken_ms, _)| (*timeline, *taken_ms))
 }
 
-/// Returns the newest timeline, and those with its history id or lineage. The cluster id alone proves nothing.
-fn own_timelines(snapshots: &[(i64, i64, Manifest)]) -> BTreeSet<i64> {
+/// Returns the newest timeline, and those with its history id or lineage whose revisions it has reached. The cluster id
+/// alone proves nothing.
+fn own_timelines(catalog: &Catalog, snapshots: &[(i64, i64, Manifest)]) -> BTreeSet<i64> {
     let Some((newest, _, manifest)) = snapshots.last() else {
         return BTreeSet::new();
     };
@@ -137,5 +142,16 @@ fn own_timelines(snapshots: &[(i64, i64, Manifest)]) -> BTreeSet<i64> {
             || manifest.lineage.unwrap_or(*timeline) == lineage
             || history.is_some() && manifest.history() == history
     });
-    own.map(|snapshot| snapshot.0).collect()
+    let mut own = BTreeSet::from_iter(own.map(|snapshot| snapshot.0));
+    let end = |timeline: i64, shard: u32| {
+        let saved = snapshots.iter().filter(|snapshot| snapshot.0 == timeline);
+        let saved = saved.filter_map(|snapshot| snapshot.2.positions().nth(shard as usize));
+        let stored = catalog.spans(timeline, shard).map(|span| span.last);
+        saved.map(|end| end.revision).chain(stored).max()
+    };
+    own.retain(|timeline| {
+        let mut shards = manifest.positions().map(|end| end.shard);
+        shards.all(|shard| end(*timeline, shard) <= end(*newest, shard))
+    });
+    own
 }

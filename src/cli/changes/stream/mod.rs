@@ -120,6 +120,7 @@ pub(crate) fn take_snapshot(
         if positions.iter().any(|other| other.cluster != cluster) {
             return Err(Failure::error("the endpoints belong to different clusters"));
         }
+        let revision_min = read_header(client, &prefix)?.revision;
         client.settings.shard = Some(shard);
         let file = PacedFile(create().map_err(scratch_error)?);
         let request = SnapshotRequest {
@@ -141,6 +142,10 @@ pub(crate) fn take_snapshot(
         };
         let database = open_database(&file).map_err(Failure::error)?;
         position.read_snapshot(&database).map_err(Failure::error)?;
+        if position.revision < revision_min {
+            let reason = "the snapshot lacks acknowledged writes, so its member lags";
+            return Err(ClientError::Io(io::Error::other(reason)).into());
+        }
         positions.push(position);
         files.push(file.0);
     }

@@ -6,11 +6,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use kontiki_client::{Client, NEVER, Retry, now};
+use kontiki_client::{Client, NEVER, Retry, Settings, now};
 use kontiki_engine::base::{ClusterId, Instant, ShardId};
 use kontiki_etcd::api::maintenance::SnapshotRequest;
 use kontiki_etcd::api::pb::etcdserverpb::StatusRequest;
 use kontiki_etcd::api::pb::kontiki::{Shard, ShardsRequest};
+use kontiki_etcd::backup::auth;
 use kontiki_node::config::{self, Invocation};
 use kontiki_node::datadir::checkpoint::PacedFile;
 use kontiki_node::datadir::directory::{DataDirectory, rename_durably};
@@ -20,7 +21,10 @@ use kontiki_node::server::{Manifest, SavedShard, check_backup};
 
 use super::snapshot::{download, file_error, require_single_endpoint};
 use crate::changes::Position;
-use crate::changes::snapshot::{CORRUPT_SOURCE, has_corrupt_alarm, list_shards, open_database};
+use crate::changes::snapshot::{
+    CORRUPT_SOURCE, has_corrupt_alarm, list_shards, open_database, v2_index,
+};
+use crate::changes::stream::read_header;
 use crate::connect::flags::Flags;
 use crate::ctl::output::{Printer, Table, size};
 use crate::terminal::failure::{Failure, Outcome};
@@ -30,6 +34,8 @@ use crate::terminal::{print_line, progress};
 /// Longest wait for another backup into the same directory. If that backup hangs, a periodic job must fail.
 const LOCK_TIMEOUT: Duration = Duration::from_mins(10);
 const LOCK_PAUSE: Duration = Duration::from_millis(100);
+/// Longest wait for a leader before a backup.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Args)]
 pub(crate) struct Backup {
@@ -44,6 +50,22 @@ pub(crate) struct Backup {
     /// Directory of that member's log, if it is not inside --data-dir
     #[arg(long, value_name = "DIRECTORY", requires = "data_dir")]
     wal_dir: Option<String>,
+}
+
+/// Complete backup under a temporary name.
+struct Saved {
+    part: PathBuf,
+    manifest: Manifest,
+    /// Reason why it may lack acknowledged writes.
+    doubt: Option<String>,
+}
+
+/// Counters of a backup that only rise within a history.
+#[derive(Default)]
+struct Revisions {
+    /// Versions of the users and of the v2 tree.
+    root: [i64; 2],
+    shards: Vec<i64>,
 }
 
 pub(super) fn show(mut client: Client, out: Printer) -> Outcome {
@@ -74,13 +96,27 @@ impl Backup {
             ));
         }
         let Some(keep) = self.keep else {
-            return self.save(flags, &self.directory);
+            let saved = self.save(flags, &self.directory)?;
+            return saved.publish(&self.directory);
         };
         private::create_dir_all(series).map_err(file_error(series))?;
         let _lock = lock(series, flags.command_timeout.unwrap_or(LOCK_TIMEOUT))?;
         let newest = Manifest::next_in(series);
-        self.save(flags, &newest)?;
-        let others = Manifest::prune(series, &newest, keep).map_err(file_error(series))?;
+        let saved = self.save(flags, &newest)?;
+        let measure = |backup: &Path| Some(Revisions::of(backup).ok()?.all());
+        if let Some(doubt) = &saved.doubt {
+            let kept = saved.manifest.keep_unconfirmed(&saved.part, &measure);
+            return Err(match kept.map_err(file_error(series))? {
+                (path, true) => unconfirmed(&path, doubt),
+                (path, false) => Failure::error(format!(
+                    "no backup was saved, because {} has higher revisions, and {doubt}",
+                    path.display()
+                )),
+            });
+        }
+        saved.publish(&newest)?;
+        let kept = saved.manifest.prune(&newest, keep, &measure);
+        let [others, higher] = kept.map_err(file_error(series))?;
         if let Some((first, last)) = others.first().zip(others.last()) {
             print_error(format!(
                 "Warning: {} has {} older backups of another or an unknown history, from {first} to {last}. --keep \
@@ -89,54 +125,118 @@ impl Backup {
                 others.len()
             ));
         }
+        if !higher.is_empty() {
+            print_error(format!(
+                "Warning: the new backup lacks writes of these older ones, so they stay: {}",
+                higher.join(", ")
+            ));
+        }
         Ok(())
     }
 
-    fn save(&self, flags: &Flags, directory: &Path) -> Outcome {
+    /// Saves a backup beside the new `directory`, and reads it back.
+    fn save(&self, flags: &Flags, directory: &Path) -> Outcome<Saved> {
         if let Some(data_dir) = &self.data_dir {
             let wal_dir = self.wal_dir.as_deref().unwrap_or_default();
-            return back_up(directory, |part| {
+            return with_part(directory, |part| {
                 let manifest = save_stopped(data_dir, wal_dir, part)?;
-                self.label(part, &manifest, cluster_of_stopped(data_dir)?)?;
-                Ok(manifest)
+                let revisions = check(part, &manifest)?;
+                self.label(part, &manifest, cluster_of_stopped(data_dir)?, revisions)?;
+                Ok((manifest, None))
             });
         }
         let mut client = flags.patient_client()?;
         require_single_endpoint(&mut client)?;
-        let due = flags.command_timeout.map_or(NEVER, |time| now() + time);
         let status = client.call(&StatusRequest {})?;
         let cluster = status.header.map(|header| ClusterId(header.cluster_id));
-        back_up(directory, |part| {
-            let manifest = save_running(&mut client, part, due)?;
-            self.label(part, &manifest, cluster)?;
-            Ok(manifest)
-        })?;
-        // The backup may be the last copy of the data. But a periodic job must not pass, nor remove older backups.
-        if has_corrupt_alarm(&status) {
-            return Err(Failure::error(format!(
-                "the backup is saved, but {CORRUPT_SOURCE}"
-            )));
-        }
-        Ok(())
+        let shards = list_shards(&mut client)?;
+        let current = current_revisions(&mut client, &shards);
+        let due = flags.command_timeout.map_or(NEVER, |time| now() + time);
+        with_part(directory, |part| {
+            let (manifest, is_confirmed) = save_running(&mut client, shards, part, due)?;
+            let revisions = check(part, &manifest)?;
+            let is_current = current.is_some_and(|current| {
+                let mut pairs = current.iter().zip(&revisions.shards);
+                pairs.all(|(current, saved)| current <= saved)
+            });
+            let doubt = if has_corrupt_alarm(&status) {
+                Some(CORRUPT_SOURCE.to_owned())
+            } else if is_confirmed || is_current {
+                None
+            } else {
+                Some(format!(
+                    "no leader has confirmed that {} has all acknowledged writes. Back up a member that has a leader",
+                    client.endpoint()
+                ))
+            };
+            self.label(part, &manifest, cluster, revisions)?;
+            Ok((manifest, doubt))
+        })
     }
 
-    /// With `--keep`, notes which cluster and which history a backup is from.
-    fn label(&self, part: &Path, manifest: &Manifest, cluster: Option<ClusterId>) -> Outcome {
+    /// With `--keep`, notes which cluster and which history a backup is from, and its revisions.
+    fn label(
+        &self,
+        part: &Path,
+        manifest: &Manifest,
+        cluster: Option<ClusterId>,
+        revisions: Revisions,
+    ) -> Outcome {
         if self.keep.is_none() {
             return Ok(());
         }
         let cluster = cluster.ok_or_else(|| Failure::error("the member has no cluster id"))?;
-        Manifest::label(part, cluster).map_err(Failure::error)?;
+        Manifest::label(part, cluster, &revisions.all()).map_err(Failure::error)?;
         if manifest.history.is_some() {
             return Ok(());
         }
-        let revisions = (0..)
-            .take(manifest.shards.len())
-            .map(|id| revision_of(&Manifest::snapshot_path(part, ShardId(id))))
-            .collect::<Outcome<_>>()?;
-        Manifest::infer_history(&self.directory, part, cluster, revisions)
+        Manifest::infer_history(&self.directory, part, cluster, revisions.shards)
             .map_err(file_error(&self.directory))
     }
+}
+
+impl Saved {
+    /// Gives the backup its name. An unconfirmed one may be the last copy of the data, but a periodic job must fail.
+    fn publish(&self, directory: &Path) -> Outcome {
+        rename_durably(&self.part, directory).map_err(file_error(directory))?;
+        match &self.doubt {
+            Some(doubt) => Err(unconfirmed(directory, doubt)),
+            None => print_line(format!("Backup saved at {}", directory.display())),
+        }
+    }
+}
+
+impl Revisions {
+    fn of(backup: &Path) -> Outcome<Revisions> {
+        let mut revisions = Revisions::default();
+        let paths = (0..).map(|id| Manifest::snapshot_path(backup, ShardId(id)));
+        for path in paths.take_while(|path| path.exists()) {
+            let file = PacedFile(fs::File::open(&path).map_err(file_error(&path))?);
+            let database = open_database(&file).map_err(Failure::error)?;
+            if revisions.shards.is_empty() {
+                let users = auth::import(&database).map_err(Failure::error)?;
+                // Enabling authentication keeps the revision of the users.
+                let users = users.revision().saturating_mul(2) + u64::from(users.is_enabled());
+                let v2 = v2_index(&database).map_err(Failure::error)?;
+                revisions.root = [users, v2].map(u64::cast_signed);
+            }
+            let mut end = Position::default();
+            end.read_snapshot(&database).map_err(Failure::error)?;
+            revisions.shards.push(end.revision);
+        }
+        Ok(revisions)
+    }
+
+    fn all(&self) -> Vec<i64> {
+        [&self.root[..], &self.shards].concat()
+    }
+}
+
+fn unconfirmed(backup: &Path, doubt: &str) -> Failure {
+    Failure::error(format!(
+        "an unconfirmed backup is saved at {}, but {doubt}",
+        backup.display()
+    ))
 }
 
 /// Excludes other runs with `--keep`, which would remove this run's files. A file system without locks still gets its backup.
@@ -158,16 +258,11 @@ fn lock(series: &Path, timeout: Duration) -> Outcome<fs::File> {
     Ok(directory)
 }
 
-fn revision_of(snapshot: &Path) -> Outcome<i64> {
-    let file = PacedFile(fs::File::open(snapshot).map_err(file_error(snapshot))?);
-    let database = open_database(&file).map_err(Failure::error)?;
-    let mut end = Position::default();
-    end.read_snapshot(&database).map_err(Failure::error)?;
-    Ok(end.revision)
-}
-
-/// Makes a new directory with the snapshots that `save` writes.
-fn back_up(directory: &Path, save: impl FnOnce(&Path) -> Outcome<Manifest>) -> Outcome {
+/// Lets `save` fill a new directory beside `directory`. It returns the manifest and [`Saved::doubt`].
+fn with_part(
+    directory: &Path,
+    save: impl FnOnce(&Path) -> Outcome<(Manifest, Option<String>)>,
+) -> Outcome<Saved> {
     if directory.exists() {
         return Err(Failure::error(format!(
             "{} exists: choose a new directory",
@@ -182,23 +277,49 @@ fn back_up(directory: &Path, save: impl FnOnce(&Path) -> Outcome<Manifest>) -> O
         )));
     }
     private::create_dir(&part).map_err(file_error(&part))?;
-    let saved = save(&part).and_then(|manifest| {
-        manifest.store(&part).map_err(Failure::error)?;
-        progress::show_io("reading back", || check_backup(&part)).map_err(|error| {
+    // Ignore errors of the removal: the first error matters.
+    let (manifest, doubt) = save(&part).inspect_err(|_| drop(fs::remove_dir_all(&part)))?;
+    Ok(Saved {
+        part,
+        manifest,
+        doubt,
+    })
+}
+
+/// Stores the manifest, and reads the backup as a restore does.
+fn check(backup: &Path, manifest: &Manifest) -> Outcome<Revisions> {
+    manifest.store(backup).map_err(Failure::error)?;
+    progress::show_io("reading back", || {
+        check_backup(backup).map_err(|error| {
             Failure::error(format!(
                 "no backup was saved, because it cannot be restored: {error}"
             ))
-        })
-    });
-    // Ignore errors of the removal: the first error matters.
-    saved.inspect_err(|_| drop(fs::remove_dir_all(&part)))?;
-    rename_durably(&part, directory).map_err(file_error(directory))?;
-    print_line(format!("Backup saved at {}", directory.display()))
+        })?;
+        Revisions::of(backup)
+    })
 }
 
-fn save_running(client: &mut Client, directory: &Path, due: Instant) -> Outcome<Manifest> {
-    let (mut shards, mut history) = (Vec::new(), None);
-    for Shard { id, prefix, .. } in list_shards(client)? {
+/// Returns the revision of each shard, if linearizable reads succeed. An etcd does not confirm its snapshots itself.
+fn current_revisions(client: &mut Client, shards: &[Shard]) -> Option<Vec<i64>> {
+    let settings = client.settings.clone();
+    (client.settings.shard, client.settings.is_patient) = (None, false);
+    client.settings.access.call_time = settings.access.call_time.min(CONFIRMATION_TIMEOUT);
+    let read = |shard: &Shard| Some(read_header(client, &shard.prefix).ok()?.revision);
+    let revisions = shards.iter().map(read).collect();
+    let token = client.settings.token.take();
+    client.settings = Settings { token, ..settings };
+    revisions
+}
+
+/// Also returns whether the member has reported that a leader has confirmed each snapshot.
+fn save_running(
+    client: &mut Client,
+    listed: Vec<Shard>,
+    directory: &Path,
+    due: Instant,
+) -> Outcome<(Manifest, bool)> {
+    let (mut shards, mut history, mut is_confirmed) = (Vec::new(), None, true);
+    for Shard { id, prefix, .. } in listed {
         client.settings.shard = (ShardId(id) != ShardId::ROOT).then_some(id);
         let path = Manifest::snapshot_path(directory, ShardId(id));
         let request = SnapshotRequest {
@@ -209,10 +330,11 @@ fn save_running(client: &mut Client, directory: &Path, due: Instant) -> Outcome<
         if ShardId(id) == ShardId::ROOT {
             history = NonZeroU64::new(last.history);
         }
+        is_confirmed &= last.is_confirmed;
         let sha256 = format!("{:x}", last.blob);
         shards.push(SavedShard { prefix, sha256 });
     }
-    Ok(Manifest { shards, history })
+    Ok((Manifest { shards, history }, is_confirmed))
 }
 
 fn save_stopped(data_dir: &str, wal_dir: &str, directory: &Path) -> Outcome<Manifest> {

@@ -1,9 +1,10 @@
 //! A directory of periodic backups, each named by its time in UTC. Must never remove anything with another name,
 //! or a backup of another or an unknown history: an empty cluster may have taken the place and the id of a lost one.
+//! Must never remove a backup for one with lower revisions: the member of the new one may lack writes.
 
 use std::fs;
 use std::io;
-use std::num::NonZeroUsize;
+use std::num::{NonZeroU64, NonZeroUsize};
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
@@ -12,12 +13,18 @@ use kontiki_engine::base::ClusterId;
 use serde::{Deserialize, Serialize};
 
 use super::{HISTORY_FILE, Manifest};
-use crate::datadir::directory::replace_file;
+use crate::datadir::directory::{rename_durably, replace_file};
 use crate::io::clock;
 
 const NAME_FORMAT: &str = "backup-%Y%m%dT%H%M%S%.3fZ";
 const CLUSTER_FILE: &str = "cluster-id";
 const LINEAGE_FILE: &str = "lineage.json";
+const REVISIONS_FILE: &str = "revisions";
+
+/// Reads the revisions of a backup without that label. Returns `None` if its snapshots are unreadable.
+///
+/// Revisions are all counters that only rise within a history. A directory without snapshots has none.
+type Measure<'a> = &'a dyn Fn(&Path) -> Option<Vec<i64>>;
 
 /// State of a backup's source that reports no history id.
 #[derive(Debug, Serialize, Deserialize)]
@@ -60,11 +67,16 @@ impl Manifest {
         series.join(now.strftime(NAME_FORMAT).to_string())
     }
 
-    /// Notes in a backup of a series which cluster it is from.
+    /// Notes in a backup of a series which cluster it is from, and its revisions.
     ///
     /// # Errors
-    /// The file cannot be written.
-    pub fn label(backup: &Path, cluster: ClusterId) -> io::Result<()> {
+    /// A file cannot be written.
+    pub fn label(backup: &Path, cluster: ClusterId, revisions: &[i64]) -> io::Result<()> {
+        replace_file(
+            &backup.join(REVISIONS_FILE),
+            &serde_json::to_vec(revisions)?,
+        )
+        .map_err(io::Error::other)?;
         replace_file(
             &backup.join(CLUSTER_FILE),
             format!("{cluster}\n").as_bytes(),
@@ -100,33 +112,98 @@ impl Manifest {
             .map_err(io::Error::other)
     }
 
-    /// Removes the backups with the history of `newest` until `keep` are left, and all incomplete ones before it.
-    /// Returns the names of the older backups with another or an unknown history, oldest first.
+    /// Makes the directory `new` the only unconfirmed backup of its history. If the present one has higher revisions,
+    /// removes `new` instead. Returns the path of the unconfirmed backup, and whether it is the new one.
+    ///
+    /// # Errors
+    /// A directory cannot be renamed or removed.
+    pub fn keep_unconfirmed(
+        &self,
+        new: &Path,
+        measure: Measure<'_>,
+    ) -> io::Result<(PathBuf, bool)> {
+        let path = new.with_file_name(unconfirmed_name(self.history));
+        let rank = |backup| revisions_of(backup, measure).as_deref().map(sum);
+        if path.exists() {
+            if rank(&path) > rank(new) {
+                return fs::remove_dir_all(new).map(|()| (path, false));
+            }
+            remove(&path)?;
+        }
+        rename_durably(new, &path).map(|()| (path, true))
+    }
+
+    /// Removes the backups with the history of `newest`, lowest revisions first, until `keep` are left. Also removes
+    /// that history's unconfirmed backup, and all incomplete ones before `newest`.
+    ///
+    /// Returns the names of two kinds of older backups that stay beyond `keep`: those of another or an unknown history,
+    /// oldest first, and those with a higher revision than `newest`.
     ///
     /// # Errors
     /// The directory cannot be listed, or a backup cannot be removed.
-    pub fn prune(series: &Path, newest: &Path, keep: NonZeroUsize) -> io::Result<Vec<String>> {
+    pub fn prune(
+        &self,
+        newest: &Path,
+        keep: NonZeroUsize,
+        measure: Measure<'_>,
+    ) -> io::Result<[Vec<String>; 2]> {
+        let series = newest.parent().ok_or(io::ErrorKind::NotFound)?;
         let (history, mut complete, mut others) = (history_of(newest)?, Vec::new(), Vec::new());
         for name in directories_before(series, newest)? {
             let path = series.join(&name);
             if name.strip_suffix(".part").is_some_and(is_backup) {
                 fs::remove_dir_all(path)?;
             } else if is_backup(&name) {
-                if history.is_some() && history_of(&path)? == history {
-                    complete.push(path);
-                } else {
-                    others.push(name);
+                let is_own = history.is_some() && history_of(&path)? == history;
+                match is_own.then(|| revisions_of(&path, measure)).flatten() {
+                    Some(revisions) => complete.push((name, revisions)),
+                    None => others.push(name),
                 }
             }
         }
-        for path in complete.iter().rev().skip(keep.get() - 1) {
-            // After a crash, a partly removed backup must not look complete.
-            let part = path.with_added_extension("part");
-            fs::rename(path, &part)?;
-            fs::remove_dir_all(part)?;
+        complete.sort_by_key(|(_, revisions)| sum(revisions));
+        complete.truncate(complete.len().saturating_sub(keep.get() - 1));
+        let name = unconfirmed_name(self.history);
+        if self.history.is_some() && series.join(&name).exists() {
+            let revisions = revisions_of(&series.join(&name), measure);
+            complete.extend(revisions.map(|revisions| (name, revisions)));
         }
-        Ok(others)
+        let reached = revisions_of(newest, measure).ok_or(io::ErrorKind::InvalidData)?;
+        let mut higher = Vec::new();
+        for (name, revisions) in complete {
+            if revisions.iter().zip(&reached).all(|(old, new)| old <= new) {
+                remove(&series.join(name))?;
+            } else {
+                higher.push(name);
+            }
+        }
+        Ok([others, higher])
     }
+}
+
+fn unconfirmed_name(history: Option<NonZeroU64>) -> String {
+    let suffix = history.map(|history| format!("-{history:016x}"));
+    format!("unconfirmed{}", suffix.unwrap_or_default())
+}
+
+fn revisions_of(backup: &Path, measure: Measure<'_>) -> Option<Vec<i64>> {
+    let label = fs::read(backup.join(REVISIONS_FILE)).unwrap_or_default();
+    let labelled = serde_json::from_slice(&label).ok();
+    labelled.or_else(|| measure(backup))
+}
+
+fn sum(revisions: &[i64]) -> i128 {
+    revisions.iter().copied().map(i128::from).sum()
+}
+
+/// Renames a backup first, because a partly removed one must not look complete after a crash.
+fn remove(backup: &Path) -> io::Result<()> {
+    let part = backup.with_added_extension("part");
+    if part.exists() {
+        fs::remove_dir_all(&part)?;
+    }
+    fs::rename(backup, &part)?;
+    fs::remove_dir_all(part)
 }
 
 fn is_backup(name: &str) -> bool {
@@ -161,6 +238,30 @@ fn history_of(backup: &Path) -> io::Result<Option<Vec<u8>>> {
 mod tests {
     use super::*;
 
+    const MANIFEST: Manifest = Manifest {
+        shards: Vec::new(),
+        history: NonZeroU64::new(1),
+    };
+
+    /// Goal: the backups with the lowest revisions go first, and none goes that has any revision above the new backup's.
+    #[test]
+    fn prunes_by_revision() {
+        let root = tempfile::tempdir().expect("a directory");
+        let save = |year: u32, revisions: [i64; 2]| {
+            let backup = root.path().join(format!("backup-{year}0101T000000.000Z"));
+            fs::create_dir(&backup).expect("made");
+            fs::write(backup.join(HISTORY_FILE), "1").expect("written");
+            Manifest::label(&backup, ClusterId(1), &revisions).expect("written");
+            backup
+        };
+        let [higher, high, low] =
+            [(2020, [1, 7]), (2021, [6, 6]), (2022, [5, 5])].map(|old| save(old.0, old.1));
+        let two = NonZeroUsize::new(2).expect("not zero");
+        let kept = MANIFEST.prune(&save(2023, [9, 6]), two, &|_| None);
+        assert_eq!(kept.expect("pruned")[1], ["backup-20200101T000000.000Z"]);
+        assert!(higher.exists() && high.exists() && !low.exists());
+    }
+
     /// Goal: the oldest backups and abandoned parts go. The newest backups stay, and so do every other name and
     /// the backups of another or an unknown history. Two unknown histories are not equal.
     #[test]
@@ -192,11 +293,12 @@ mod tests {
             }
         }
         fs::create_dir(&newest).expect("made");
-        let others = Manifest::prune(root.path(), &newest, NonZeroUsize::MIN).expect("pruned");
+        let prune = |keep| MANIFEST.prune(&newest, keep, &|_| Some(Vec::new()));
+        let [others, _] = prune(NonZeroUsize::MIN).expect("pruned");
         assert_eq!(others, [unknown, foreign, gone[0], kept[2]]);
         label(&newest, "1");
         let two = NonZeroUsize::new(2).expect("not zero");
-        let others = Manifest::prune(root.path(), &newest, two).expect("pruned");
+        let [others, _] = prune(two).expect("pruned");
         assert_eq!(others, [unknown, foreign]);
         let exists = |name: &&str| root.path().join(name).exists();
         assert!(newest.exists() && kept.iter().all(exists));

@@ -358,10 +358,13 @@ fn source_is_cut_over() {
     assert!(has_succeeded, "{text}");
     let error = back_up(&migration.source).expect_err("its data is stale");
     assert!(
-        error.contains("is saved, but the source has a CORRUPT"),
+        error.contains("backup is saved at") && error.contains("but the source has a CORRUPT"),
         "{error}"
     );
-    assert_eq!(files(&series, "Z").len(), 2);
+    assert_eq!(
+        [files(&series, "Z").len(), files(&series, "").len()],
+        [1, 2]
+    );
     await_page(port, "/health", "the source has a CORRUPT alarm");
     await_page(port, "/metrics", "\nkontiki_backup_restorable 0");
     let _follower = follower.expect("set --endpoints to the new cluster");
