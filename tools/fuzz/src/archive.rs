@@ -40,6 +40,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let segment = Segment {
         previous: None,
         revisions: vec![revision],
+        users_checked_ms: 0,
     };
     vec![
         prost::Message::encode_to_vec(&segment),

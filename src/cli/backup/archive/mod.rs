@@ -4,8 +4,8 @@
 //! index are ever changed. A snapshot counts once its manifest exists. So a writer may be killed at any time.
 //!
 //! ```text
-//! restore, listing, verify -> replay, state -> catalog -> index, name, segment    what the objects are
-//! retention, check                                     -> store -> bucket         where they are
+//! restore, listing, verify -> replay, state, users -> catalog -> index, name, segment    what the objects are
+//! retention, check                                            -> store -> bucket         where they are
 //! ```
 
 mod bucket;
@@ -23,6 +23,7 @@ mod state;
 mod store;
 #[cfg(test)]
 mod tests;
+mod users;
 mod verify;
 
 use std::fs::File;
@@ -139,6 +140,7 @@ impl Archive {
         timeline: i64,
         position: &Position,
         revisions: Vec<Revision>,
+        users_checked_ms: i64,
     ) -> Option<(Name, Vec<u8>)> {
         let (first, last) = revisions.first().zip(revisions.last())?;
         let span = Span {
@@ -154,6 +156,7 @@ impl Archive {
         let segment = Segment {
             previous: position.recent.back().copied(),
             revisions,
+            users_checked_ms,
         };
         Some((name, segment.seal(&name.to_string())))
     }

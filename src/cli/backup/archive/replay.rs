@@ -77,6 +77,7 @@ fn apply(
     state: &mut State,
     position: &mut Position,
 ) -> Option<bool> {
+    state.users_checked_ms = state.users_checked_ms.max(segment.users_checked_ms);
     let is_adjacent = segment.revisions.first()?.number - 1 == position.revision;
     let fingerprints = segment.previous.zip(position.recent.back().copied());
     if is_adjacent && fingerprints.is_some_and(|(previous, known)| previous != known) {

@@ -13,7 +13,8 @@ use kontiki_node::server::{self, RestoreCommand, RestoreError, SavedShard};
 use super::listing::{self, intact_snapshots, ranges};
 use super::replay::{Goal, Replay};
 use super::staging::Staging;
-use super::state::State;
+use super::state::{Buckets, State};
+use super::users::{Base, Doubt, Times, has_auth};
 use super::{
     Archive, ArchiveError, BucketFlags, Catalog, Manifest, file_error, open_snapshot,
     revisions_text, with_retries,
@@ -41,6 +42,9 @@ pub(crate) struct PointFlags {
     /// Save the point as snapshots in this new directory, and create no data directory
     #[arg(long, value_name = "DIRECTORY", conflicts_with_all = ["data_dir", "bump_revision"], help_heading = HEADING)]
     save: Option<PathBuf>,
+    /// Restore a point whose users and roles are unknown, with those of the snapshot before it
+    #[arg(long, help_heading = HEADING)]
+    accept_earlier_users: bool,
     /// Only list the revisions and times that can be restored; exit 1 if objects are missing
     #[arg(long, conflicts_with_all = ["to_revision", "to_time", "timeline", "save"], help_heading = HEADING)]
     list: bool,
@@ -103,8 +107,27 @@ pub(crate) enum PointError {
         timeline: i64,
         revisions: String,
     },
+    #[error(
+        "the users of this point are unknown: {doubt}. Choose another point, or pass --accept-earlier-users for those of \
+         {}{}",
+        time_text(*taken_ms),
+        if *has_auth { "" } else { ", with authentication off" }
+    )]
+    UnknownUsers {
+        doubt: Doubt,
+        taken_ms: i64,
+        has_auth: bool,
+    },
     #[error("the archive has {0} faults")]
     Faults(usize),
+}
+
+/// Shards of a point, as they were saved.
+#[derive(Default)]
+struct Saved {
+    shards: Vec<SavedShard>,
+    ends: Vec<Position>,
+    users_checked_ms: i64,
 }
 
 impl PointFlags {
@@ -238,75 +261,71 @@ impl PointFlags {
                 }
                 files => files?,
             };
-            let (mut shards, mut ends) = (Vec::new(), Vec::new());
-            for (position, file) in manifest.positions().zip(&files) {
-                let mut position = Position {
-                    seen_ms: *taken_ms,
-                    ..position.clone()
-                };
-                shards.push(self.save_shard(replay, &mut position, file, directory)?);
-                ends.push(position);
-            }
-            self.check_point(replay, *taken_ms, manifest, &ends)?;
-            let history = manifest.history();
-            server::Manifest { shards, history }.store(directory)?;
-            say!(
-                "the point is revision {} of timeline {}; users and roles are those of {}",
-                revisions_text(&ends),
-                replay.timeline,
-                time_text(*taken_ms)
-            );
-            return Ok(());
+            let base = Base {
+                replay,
+                taken_ms: *taken_ms,
+                manifest,
+            };
+            return self.save_from(&base, &files, directory);
         }
         Err(PointError::NoSnapshot(replay.timeline))
     }
 
-    /// Fails if the newest point is wanted and cannot be proved. Warns if a point may have older users.
-    fn check_point(
+    fn save_from(
         &self,
-        replay: &Replay<'_>,
-        taken_ms: i64,
-        manifest: &Manifest,
-        ends: &[Position],
+        base: &Base<'_>,
+        files: &[PacedFile],
+        directory: &Path,
     ) -> Result<(), PointError> {
-        let timeline = replay.timeline;
-        let is_newest = self.to_revision.is_empty() && self.to_time.is_none();
-        if is_newest && let Some(doubt) = doubt_of_newest(replay, taken_ms, manifest) {
+        let mut saved = self.save_shards(base, files, Vec::new(), directory)?;
+        self.check_point(base, &saved.ends)?;
+        let mut users_ms = base.taken_ms;
+        if let Some(doubt) = base.doubt(&self.times(base.replay, &saved))? {
+            let has_auth = has_auth(&files[0])?;
+            // Later users may have permissions that nobody had at this point, unless all keys were open before.
+            if !has_auth && let Some((taken_ms, users)) = base.next_with_auth(directory)? {
+                saved = self.save_shards(base, files, users, directory)?;
+                users_ms = taken_ms;
+            } else if !self.accept_earlier_users {
+                return Err(PointError::UnknownUsers {
+                    doubt,
+                    taken_ms: base.taken_ms,
+                    has_auth,
+                });
+            }
+        }
+        let (shards, history) = (saved.shards, base.manifest.history());
+        server::Manifest { shards, history }.store(directory)?;
+        say!(
+            "the point is revision {} of timeline {}; users and roles are those of {}",
+            revisions_text(&saved.ends),
+            base.replay.timeline,
+            time_text(users_ms)
+        );
+        Ok(())
+    }
+
+    /// Fails if the newest point is wanted and cannot be proved. Warns if a point may lack writes.
+    fn check_point(&self, base: &Base<'_>, ends: &[Position]) -> Result<(), PointError> {
+        let replay = base.replay;
+        if self.goal(0) == Goal::Newest
+            && let Some(doubt) = doubt_of_newest(replay, base.taken_ms, base.manifest)
+        {
             return Err(PointError::Unproved {
                 doubt: Box::new(doubt),
-                timeline,
+                timeline: replay.timeline,
                 revisions: revisions_text(ends),
             });
         }
-        let end_ms = |end: &Position| {
-            if is_newest {
-                end.current_ms.max(end.seen_ms)
-            } else {
-                end.seen_ms
+        for end in ends {
+            if self.is_uncertain(end.current_ms) {
+                warn(&format!(
+                    "the follower was behind at that time, so shard {} may lack the writes since {}. Use \
+                     --to-revision for a later point",
+                    end.shard,
+                    time_text(end.current_ms)
+                ));
             }
-        };
-        let time_ms = self.to_time.or(ends.iter().map(end_ms).max());
-        let change = replay.catalog.index.user_change_after(timeline, manifest);
-        let checked_ms = replay.catalog.users_checked_ms(timeline, manifest);
-        let is_open = manifest.users.is_some_and(|users| !users.is_enabled);
-        let open = if is_open {
-            ": authentication is off"
-        } else {
-            ""
-        };
-        if let Some(change) = change.filter(|change| Some(change.after_ms) < time_ms) {
-            warn(&format!(
-                "users or roles have changed between {} and {}, and this point has the earlier ones{open}. Check them \
-                 before clients connect",
-                time_text(change.after_ms),
-                time_text(change.seen_ms),
-            ));
-        } else if Some(checked_ms.max(taken_ms)) < time_ms {
-            warn(&format!(
-                "the archive has no check of users and roles after {}, so this point may have outdated ones{open}. \
-                 Check them before clients connect",
-                time_text(checked_ms),
-            ));
         }
         if let Some(fault) = replay.catalog.index_fault() {
             warn(&format!("{fault}, so lost snapshots cannot be detected"));
@@ -314,52 +333,86 @@ impl PointFlags {
         Ok(())
     }
 
-    fn save_shard(
-        &self,
-        replay: &Replay<'_>,
-        position: &mut Position,
-        file: &PacedFile,
-        directory: &Path,
-    ) -> Result<SavedShard, PointError> {
-        let shard = position.shard;
-        let path = server::Manifest::snapshot_path(directory, ShardId(shard));
-        let base = open_snapshot(file)?;
-        let mut state = State::load(&base).map_err(ArchiveError::from)?;
-        let goal = match (self.to_revision.get(shard as usize), self.to_time) {
+    /// Returns whether the wanted time, if any, is long after `current_ms`.
+    fn is_uncertain(&self, current_ms: i64) -> bool {
+        self.to_time > Some(current_ms.saturating_add(UNCERTAINTY_MS_MAX))
+    }
+
+    fn goal(&self, shard: u32) -> Goal {
+        match (self.to_revision.get(shard as usize), self.to_time) {
             (Some(revision), _) => Goal::Revision(*revision),
             (None, Some(time_ms)) => Goal::Time(time_ms),
             (None, None) => Goal::Newest,
+        }
+    }
+
+    /// Returns the last time at which the source may have been at the point. A revision lasts until the next one.
+    fn until_ms(&self, replay: &Replay<'_>) -> i64 {
+        let next = |(shard, revision): (u32, &i64)| {
+            let mut spans = replay.catalog.spans(replay.timeline, shard);
+            Some(spans.find(|span| span.last > *revision)?.seen_ms)
         };
-        if !replay
-            .run(goal, &mut state, position)
-            .map_err(PointError::Replay)?
-        {
-            return Err(PointError::Beyond {
-                timeline: replay.timeline,
-                shard,
-                revision: position.revision,
-                time_ms: position.current_ms.max(position.seen_ms),
+        let next_ms = (0..).zip(&self.to_revision).filter_map(next).min();
+        self.to_time.or(next_ms).unwrap_or(i64::MAX)
+    }
+
+    fn times(&self, replay: &Replay<'_>, saved: &Saved) -> Times {
+        let end_ms = |end: &Position| match self.goal(end.shard) {
+            Goal::Revision(_) => end.seen_ms,
+            Goal::Time(time_ms) => time_ms,
+            // The last check before the loss of a cluster fails. That matters only if writes have followed the one before.
+            Goal::Newest => end.seen_ms.max(end.current_ms - UNCERTAINTY_MS_MAX),
+        };
+        let reached_ms = saved.ends.iter().map(end_ms).max().unwrap_or_default();
+        Times {
+            reached_ms,
+            until_ms: self.until_ms(replay).max(reached_ms),
+            checked_ms: saved.users_checked_ms,
+        }
+    }
+
+    /// Replays and writes each shard, with the buckets that `replaced` has for it.
+    fn save_shards(
+        &self,
+        base: &Base<'_>,
+        files: &[PacedFile],
+        replaced: Vec<Buckets>,
+        directory: &Path,
+    ) -> Result<Saved, PointError> {
+        let (replay, mut replaced, mut saved) =
+            (base.replay, replaced.into_iter(), Saved::default());
+        for (start, file) in base.manifest.positions().zip(files) {
+            let snapshot = open_snapshot(file)?;
+            let mut state = State::load(&snapshot).map_err(ArchiveError::from)?;
+            state.replaced = replaced.next().unwrap_or_default();
+            let mut end = Position {
+                seen_ms: base.taken_ms,
+                ..start.clone()
+            };
+            let is_reached = replay.run(self.goal(end.shard), &mut state, &mut end);
+            if !is_reached.map_err(PointError::Replay)? {
+                return Err(PointError::Beyond {
+                    timeline: replay.timeline,
+                    shard: end.shard,
+                    revision: end.revision,
+                    time_ms: end.current_ms.max(end.seen_ms),
+                });
+            }
+            let path = server::Manifest::snapshot_path(directory, ShardId(end.shard));
+            let write = || -> io::Result<String> {
+                let mut out = BufWriter::new(private::create(&path)?);
+                let sha256 = state.write(&snapshot, end.revision, &mut out)?;
+                out.into_inner()?.sync_all()?;
+                Ok(sha256)
+            };
+            saved.shards.push(SavedShard {
+                sha256: write().map_err(file_error(&path))?,
+                prefix: end.prefix.clone(),
             });
+            saved.users_checked_ms = saved.users_checked_ms.max(state.users_checked_ms);
+            saved.ends.push(end);
         }
-        if let Goal::Time(time_ms) = goal
-            && time_ms.saturating_sub(position.current_ms) > UNCERTAINTY_MS_MAX
-        {
-            warn(&format!(
-                "the follower was behind at that time, so shard {shard} may lack the writes since {}. Use \
-                 --to-revision for a later point",
-                time_text(position.current_ms)
-            ));
-        }
-        let write = || -> io::Result<String> {
-            let mut out = BufWriter::new(private::create_new(&path)?);
-            let sha256 = state.write(&base, position.revision, &mut out)?;
-            out.into_inner()?.sync_all()?;
-            Ok(sha256)
-        };
-        Ok(SavedShard {
-            sha256: write().map_err(file_error(&path))?,
-            prefix: position.prefix.clone(),
-        })
+        Ok(saved)
     }
 }
 
@@ -372,13 +425,11 @@ fn doubt_of_newest(
     let (catalog, timeline) = (replay.catalog, replay.timeline);
     let mut shards = manifest.positions();
     let head = shards.find_map(|position| catalog.head_fault(timeline, position.shard));
-    let users = catalog.index.user_change_after(timeline, manifest);
     // Without a record of the changes, a later snapshot may have had other users.
     let mut snapshots = catalog.snapshots().into_iter();
     let skipped = snapshots.rfind(|later| later.0 == timeline && later.1 > taken_ms);
     let skipped = skipped.filter(|_| manifest.users.is_none());
     head.or(catalog.index_fault())
-        .or(users.map(ArchiveError::OlderUsers))
         .or(skipped.map(|(_, taken_ms)| ArchiveError::Unusable(taken_ms)))
 }
 

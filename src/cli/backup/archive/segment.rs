@@ -20,6 +20,9 @@ pub(crate) struct Segment {
     pub(crate) previous: Option<u32>,
     #[prost(message, repeated, tag = "2")]
     pub(crate) revisions: Vec<Revision>,
+    /// Time of the last successful check of the users. A head has it too, but is stored later.
+    #[prost(int64, tag = "3")]
+    pub(crate) users_checked_ms: i64,
 }
 
 impl Segment {

@@ -1,7 +1,7 @@
 //! The keys of one shard at a point: a snapshot with later revisions applied, written as a new snapshot.
 //!
 //! Holds the live keys in memory. The result is compacted at its revision, because the history since the snapshot may
-//! exceed any quota. Every bucket but those of keys and leases is copied as it is.
+//! exceed any quota. Every bucket but those of keys and leases is copied as it is, unless the caller replaces it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
@@ -18,8 +18,15 @@ use kontiki_etcd::backup::records::{Record, RecordKey, lease_key, lease_record, 
 
 use crate::changes::{Revision, read_records};
 
+/// Keys and values of whole buckets, by the buckets' names.
+pub(super) type Buckets = BTreeMap<&'static str, Vec<(Vec<u8>, Vec<u8>)>>;
+
 #[derive(Default)]
 pub(super) struct State {
+    /// Buckets that take the place of the snapshot's.
+    pub(super) replaced: Buckets,
+    /// Latest check of the users that a replayed segment has.
+    pub(super) users_checked_ms: i64,
     live: BTreeMap<Vec<u8>, Version>,
     /// All changes of the newest revision, which a compaction keeps.
     newest: Vec<Version>,
@@ -122,6 +129,7 @@ impl State {
         };
         let mut names = BTreeSet::from_iter(base.bucket_names().map_err(io::Error::other)?);
         names.extend(["lease", "meta"].map(str::to_owned));
+        names.extend(self.replaced.keys().map(|name| (*name).to_owned()));
         for name in &names {
             out.writer.bucket(name);
             match name.as_str() {
@@ -138,6 +146,11 @@ impl State {
                 "meta" => {
                     for (key, value) in meta(base, revision).map_err(io::Error::other)? {
                         out.add(&key, &value);
+                    }
+                }
+                name if self.replaced.contains_key(name) => {
+                    for (key, value) in &self.replaced[name] {
+                        out.add(key, value);
                     }
                 }
                 _ => {

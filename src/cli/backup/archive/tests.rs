@@ -31,6 +31,7 @@ fn segments_are_checked() {
     let segment = Segment {
         previous: Some(7),
         revisions: vec![put(2, "v")],
+        users_checked_ms: 0,
     };
     let sealed = segment.seal("name");
     let body = b"\x0d\x07\0\0\0\x12\x13\x08\x02\x18\xc8\x01\x22\x0c\x0a\x01k\x10\x02\x18\x02\x20\x01\x2a\x01v";
@@ -210,7 +211,7 @@ fn replay(segments: &[(&[Revision], &[Revision])], goal: Goal) -> Result<Option<
         before
             .iter()
             .for_each(|revision| position.advance(revision));
-        let encoded = Archive::encode_segment(1, &position, revisions.to_vec());
+        let encoded = Archive::encode_segment(1, &position, revisions.to_vec(), 0);
         let (name, sealed) = encoded.expect("revisions");
         archive.write_sealed(name, &sealed)?;
     }

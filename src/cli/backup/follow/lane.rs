@@ -170,7 +170,9 @@ impl Lane {
         if end != start || wall_ms() < end.current_ms {
             timeline.users.await_check();
         }
-        if let Some((name, sealed)) = Archive::encode_segment(timeline.id, &start, revisions) {
+        let checked_ms = timeline.users.checked_ms();
+        let encoded = Archive::encode_segment(timeline.id, &start, revisions, checked_ms);
+        if let Some((name, sealed)) = encoded {
             let write = || follower.archive.write_sealed(name, &sealed);
             follower.retry("cannot store changes", || follower.is_stopping(), write)?;
         }

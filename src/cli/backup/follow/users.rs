@@ -2,7 +2,7 @@
 //!
 //! A writer has the users checked before it stores a segment. A change reaches the index before that segment does. So a
 //! restore knows of the change even if the follower is killed before its next snapshot. A failed check does not
-//! hold a segment back. So the heads have the time of the last successful check, and a restore warns of a later point.
+//! hold a segment back. So heads and segments have the time of the last successful check, and a later point is doubtful.
 
 use std::sync::Mutex;
 use std::sync::atomic::Ordering::SeqCst;

@@ -212,7 +212,7 @@ func (l *life) drawPoint(isNewest bool) (arguments []string, states []*model.Sta
 	byTime := []string{a.directory, "--to-time", p.time.UTC().Format("2006-01-02T15:04:05.000Z")}
 	byRevision := []string{a.directory, "--timeline", p.timeline, fmt.Sprint("--to-revision=", p.state.Revision)}
 	// Users have no revision: they are those of a snapshot. See "Restore to a point" in docs/operating/backup.md.
-	return oneOf(l, byTime, byRevision), a.withAnyAccess(p.state)
+	return append(oneOf(l, byTime, byRevision), "--accept-earlier-users"), a.withAnyAccess(p.state)
 }
 
 // withAnyAccess returns a state, and its variants with the users and roles of other times.

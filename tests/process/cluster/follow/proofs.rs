@@ -168,10 +168,50 @@ fn changed_users_are_saved() {
     ctl(&source, &["user delete other --user=root:secret"]);
     let log = follower.failure();
     assert!(log.contains("authentication failed"), "{log}");
-    for flags in ["--verify", "--name=default"] {
+    for flags in ["--verify", "--name=default", "--to-revision=3"] {
         check_refused(&source, flags, "users or roles have changed");
     }
-    restore(&source, "--to-revision=3 --save=three").expect("the remedy");
+    restore(&source, "--accept-earlier-users --save=three").expect("the remedy");
+}
+
+/// Goal: a point between `auth enable` and the next snapshot needs a login, in all shards. After any other change of users,
+/// such a point is refused until a flag accepts the earlier users.
+#[test]
+fn doubtful_points_are_closed() {
+    let source = single("doubtful", &["--bcrypt-cost=4", "--shard-prefixes=m/"]);
+    let follow = |lines: &[&str], revisions: &str| {
+        for line in lines {
+            ctl(&source, &[&format!("{line} --user=root:secret")]);
+        }
+        let follower = Follower::start(&source, &["--user=root:secret"]);
+        let saved = format!("saved a snapshot at revision {revisions}");
+        follower.expect(&saved).stop();
+    };
+    follow(&[], "1,1");
+    ctl(&source, &ENABLE_AUTH);
+    follow(&["put a secret", "put m/1 secret", "put a later"], "3,2");
+    for point in [
+        "--to-revision=2,2",
+        "--to-revision=2,2 --accept-earlier-users",
+    ] {
+        let copy = restored(&source, point);
+        for key in ["a", "m/1"] {
+            copy.ctl(0, &format!("get {key}")).expect_err(key);
+            let found = ctl(&copy, &[&format!("get {key} --user=root:secret")]);
+            assert_eq!(found, format!("{key}\nsecret\n"));
+        }
+    }
+
+    follow(&["role add late", "put a 4", "put a 5"], "5,2");
+    check_refused(&source, "--to-revision=4,2", "--accept-earlier-users");
+    let copy = restored(&source, "--to-revision=4,2 --accept-earlier-users");
+    assert!(!ctl(&copy, &["role list --user=root:secret"]).contains("late"));
+    restore(&source, "--to-revision=5,2 --save=known").expect("the point of a snapshot");
+
+    // An index that was written again has no record of the change.
+    fs::remove_file(archive(&source).join("snapshots.index")).expect("removed");
+    follow(&["role add last"], "5,2");
+    check_refused(&source, "--to-revision=4,2", "--accept-earlier-users");
 }
 
 /// Goal: a follower without credentials exits when authentication is enabled. No restore then opens the keys silently.
@@ -282,31 +322,26 @@ fn without_auth_status(source: &Group) -> String {
     flag
 }
 
-/// Goal: while the checks of the users fail, changes are stored, and a restore warns. A restart keeps the time of the last
+/// Goal: while the checks of the users fail, changes are stored, and a restore is refused. A restart keeps the time of the last
 /// successful check. The first successful one saves the users.
 #[test]
 fn failed_checks_of_users_prove_nothing() {
     let source = single("unchecked", &["--bcrypt-cost=4"]);
-    let warning = |name: &str| {
-        let text = restore(&source, &format!("--save={name}")).expect(name);
-        text.lines()
-            .find(|line| line.contains("Warning"))
-            .map(str::to_owned)
-    };
+    let error = |name: &str| restore(&source, &format!("--save={name}")).err();
     let follower = Follower::start(&source, &[]).expect("saved a snapshot");
     ctl(&source, &["put a 1"]);
     follower.stop();
-    assert_eq!(warning("checked"), None);
+    assert_eq!(error("checked"), None);
     ctl(&source, &ENABLE_AUTH);
     let flags = [&without_auth_status(&source), "--user=root:secret"];
     let [first, second] = ["first", "second"].map(|name| {
         let follower = Follower::of(&source, &flags).expect("cannot check the users");
         ctl(&source, &["put a 2 --user=root:secret"]);
         follower.stop();
-        warning(name).expect("a warning")
+        error(name).expect("an error")
     });
     assert!(
-        first.contains("outdated ones: authentication is off"),
+        first.contains("no check of users") && first.contains("with authentication off"),
         "{first}"
     );
     assert_eq!(first, second);
@@ -314,7 +349,7 @@ fn failed_checks_of_users_prove_nothing() {
     Follower::start(&source, &flags[1..])
         .expect("saved a snapshot")
         .stop();
-    assert_eq!(warning("saved"), None);
+    assert_eq!(error("saved"), None);
 }
 
 /// Goal: a restore into an existing directory writes nothing beside it, and leaves no temporary files in it.
