@@ -108,6 +108,7 @@ calls! {
     Admin Usage UsageRequest UsageResponse true;
     Admin Migration MigrationRequest MigrationResponse true;
     Admin Migrate MigrateRequest MigrateResponse true;
+    Admin V2Tree V2TreeRequest V2TreeResponse true linearizable |_| true;
 }
 
 // The table cannot name a response twice.

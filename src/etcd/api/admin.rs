@@ -1,4 +1,4 @@
-//! The Admin service, our own: the read mode, replacements of members, and shards.
+//! The Admin service, our own: the read mode, replacements of members, shards, and the v2 tree.
 //!
 //! Pure functions, on the connection's core.
 
@@ -8,7 +8,7 @@ use kontiki_engine::base::etcd_ids::joining_member_id;
 use kontiki_engine::raft::ReadMode;
 use kontiki_engine::shard::event::{LocalRequest, MembershipRequest, ShardStatus};
 
-use super::method::{Call, Context};
+use super::method::{Call, Context, Recipe};
 use super::pb::etcdserverpb::ResponseHeader;
 use super::pb::kontiki as pb;
 use super::status::{self, Status};
@@ -21,6 +21,14 @@ use super::{cluster, form};
 pub fn read_mode(message: Bytes, _: &Context<'_>) -> Result<Call, Status> {
     let pb::ReadModeRequest {} = form::decode(message)?;
     Ok(LocalRequest::ReadMode.into())
+}
+
+/// Decodes a request for the v2 tree.
+///
+/// # Errors
+/// The status the client gets.
+pub fn v2_tree(message: Bytes, _: &Context<'_>) -> Result<Call, Status> {
+    Ok(Call::Recipe(Recipe::V2Tree(form::decode(message)?)))
 }
 
 /// Decodes a change of the read mode.

@@ -19,6 +19,7 @@ use super::maintenance::SnapshotRequest;
 use super::pb::etcdserverpb::{
     CompactionResponse, DefragmentResponse, MoveLeaderResponse, WatchRequest,
 };
+use super::pb::kontiki::V2TreeRequest;
 use super::pb::v3electionpb::{CampaignRequest, LeaderKey, LeaderRequest};
 use super::pb::v3lockpb::{LockRequest, UnlockRequest};
 use super::status::{self, Code, Status};
@@ -81,6 +82,8 @@ pub enum Recipe {
     Usage(UsageQuery),
     /// Maintenance.Hash and Maintenance.HashKV.
     Hash(Hashed),
+    /// Admin.V2Tree.
+    V2Tree(V2TreeRequest),
 }
 
 impl Recipe {
@@ -215,6 +218,7 @@ methods! {
     Usage "/kontiki.Admin/Usage" usage::read, "kontiki/usage";
     Migration "/kontiki.Admin/Migration" migration::state;
     Migrate "/kontiki.Admin/Migrate" migration::step;
+    V2Tree "/kontiki.Admin/V2Tree" admin::v2_tree;
     Watch "/etcdserverpb.Watch/Watch" watch::request, "watch";
     LeaseGrant "/etcdserverpb.Lease/LeaseGrant" lease::grant, "lease/grant";
     LeaseRevoke "/etcdserverpb.Lease/LeaseRevoke" lease::revoke, "lease/revoke", "kv/lease/revoke";
@@ -265,9 +269,11 @@ impl Method {
     pub fn shape(self) -> Shape {
         match self {
             Method::Watch | Method::LeaseKeepAlive => Shape::BothStreams,
-            Method::RangeStream | Method::Snapshot | Method::Observe | Method::HealthWatch => {
-                Shape::ServerStream
-            }
+            Method::RangeStream
+            | Method::Snapshot
+            | Method::Observe
+            | Method::HealthWatch
+            | Method::V2Tree => Shape::ServerStream,
             _ => Shape::Unary,
         }
     }

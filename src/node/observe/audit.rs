@@ -184,7 +184,9 @@ impl PassedLine {
             _ if method.changes_users() => Kind::Admin,
             Some(Call::Snapshot(_) | Call::Recipe(Recipe::Hash(_))) => Kind::Admin,
             Some(Call::KeepAlive(_)) => Kind::Renewal,
-            Some(Call::Recipe(Recipe::Leader(_) | Recipe::Observe(_))) => Kind::Read,
+            Some(Call::Recipe(Recipe::Leader(_) | Recipe::Observe(_) | Recipe::V2Tree(_))) => {
+                Kind::Read
+            }
             // The source may have higher limits than this member.
             Some(Call::Recipe(_)) | None => Kind::Write,
             Some(_) => Kind::Read,

@@ -247,6 +247,23 @@ pub struct MigrateRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MigrateResponse {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct V2TreeRequest {
+    /// Asks for a single response without rows.
+    #[prost(bool, tag = "1")]
+    pub index_only: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct V2TreeResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
+    /// Index of the tree. It is 1 until the first change.
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+    /// The next files and directories, encoded as in a snapshot. The first is the root.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub rows: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ReadMode {

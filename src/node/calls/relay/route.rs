@@ -30,7 +30,8 @@ fn is_local(method: Method) -> bool {
         "kontiki.Admin",
         "grpc.health.v1.Health",
     ];
-    services.contains(&method.names().0)
+    // A backup needs the v2 tree of the cluster whose keys it reads.
+    services.contains(&method.names().0) && method != Method::V2Tree
         || matches!(
             method,
             Method::MoveLeader | Method::Defragment | Method::Downgrade
