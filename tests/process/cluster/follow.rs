@@ -3,6 +3,7 @@
 mod histories;
 mod proofs;
 mod stale;
+mod v2;
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -118,7 +119,7 @@ fn listed(source: &Group, text: &str) -> String {
 
 /// Starts a member on a point.
 fn restored(source: &Group, point: &str) -> Group {
-    let mut copy = Group::prepare("point", 1, &[]);
+    let mut copy = Group::prepare("point", 1, &["--enable-v2"]);
     let saved = copy.home().join("saved");
     let mut command = Command::new(program());
     command

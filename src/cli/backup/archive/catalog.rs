@@ -2,8 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Archive, ArchiveError, Head, Index, Manifest, Name, Result, Span, UserChange};
+use super::{
+    Archive, ArchiveError, Head, Index, Manifest, Name, Result, Span, TreeMark, TreeStep,
+    UserChange,
+};
 use crate::changes::Position;
+use crate::changes::snapshot::V2_INDEX_FIRST;
 
 /// Segments that a resuming follower reads for the fingerprints of their revisions.
 const TAIL_COUNT: usize = 4;
@@ -16,6 +20,8 @@ pub(crate) struct Catalog {
     pub(super) heads: BTreeMap<(i64, u32), Position>,
     /// Time of the last successful check of the users that a head has, by timeline.
     pub(super) checks_ms: BTreeMap<i64, i64>,
+    /// Last v2 tree that a head names, by timeline.
+    pub(super) tree_marks: BTreeMap<i64, TreeMark>,
     /// Inferred from the names if the stored one cannot be read.
     pub(super) index: Index,
     /// Makes the error of an index that is damaged, or that once existed and is missing.
@@ -32,6 +38,7 @@ pub(crate) struct Tail {
     pub(crate) user_change: Option<UserChange>,
     pub(crate) users_checked_ms: i64,
     pub(crate) positions: Vec<Position>,
+    pub(crate) tree: TreeMark,
 }
 
 impl Catalog {
@@ -57,13 +64,17 @@ impl Catalog {
             | Name::Part {
                 timeline, shard, ..
             } => Some((timeline, shard)),
-            Name::Manifest { .. } | Name::Index => None,
+            Name::Manifest { .. } | Name::Tree { .. } | Name::Index => None,
         });
         for (timeline, shard) in lanes.collect::<BTreeSet<_>>() {
             match archive.read_json::<Head>(Name::Head { timeline, shard }) {
                 Ok(head) => {
                     let listed = catalog.spans(timeline, shard).last().map(|span| span.last);
                     is_stale |= Some(head.position.revision) > listed;
+                    let listed = catalog.trees(timeline, 0).last().map(|step| step.index);
+                    is_stale |= head.tree.index > listed.unwrap_or(V2_INDEX_FIRST);
+                    let mark = catalog.tree_marks.entry(timeline).or_default();
+                    *mark = head.tree.max(*mark);
                     catalog.heads.insert((timeline, shard), head.position);
                     let checked_ms = catalog.checks_ms.entry(timeline).or_default();
                     *checked_ms = head.users_checked_ms.max(*checked_ms);
@@ -251,8 +262,18 @@ impl Catalog {
             }
             positions.push(position);
         }
+        let last = self.trees(timeline, 0).last().map(TreeStep::mark);
+        let saved = TreeMark {
+            index: manifest.tree_index(),
+            current_ms: manifest.begun_ms(),
+        };
+        let current_ms = self.tree_until_ms(timeline, saved.max(last.unwrap_or_default()))?;
+        // The next tree must name a stored tree or the first snapshot's, which is what the head has.
+        let stored = last.max(self.tree_marks.get(&timeline).copied());
+        let index = stored.unwrap_or_default().index.max(V2_INDEX_FIRST);
         Ok(Some(Tail {
             timeline,
+            tree: TreeMark { index, current_ms },
             user_change: self.index.user_change_after(timeline, &manifest),
             users_checked_ms: self.users_checked_ms(timeline, &manifest),
             manifest,

@@ -33,15 +33,18 @@ impl<'a> Check<'a> {
             .ok_or(ArchiveError::Damaged(Name::Index))
     }
 
-    /// Lists the archive. Fails unless it has the parts of a snapshot, and the segments from there to `ends`.
+    /// Lists the archive. Fails unless it has the parts of a snapshot, the segments from there to `ends`, and the
+    /// v2 tree with `tree_index`.
     /// Returns these objects with their stamps.
     pub(crate) fn list(
         &self,
         taken_ms: i64,
         manifest: &Manifest,
         ends: &[Position],
+        tree_index: u64,
     ) -> Result<BTreeMap<Name, Stamp>> {
         let parts = manifest.all_parts(self.timeline, taken_ms);
+        let needs_tree = tree_index > manifest.tree_index();
         let is_needed = |name: &Name| match *name {
             _ if name.timeline() != self.timeline => false,
             Name::Segment { shard, span, .. } => {
@@ -50,6 +53,7 @@ impl<'a> Check<'a> {
                     span.last > start.revision && span.first <= end.revision
                 })
             }
+            Name::Tree { step, .. } => needs_tree && step.index == tree_index,
             _ => parts.binary_search(name).is_ok(),
         };
         let mut stamps = BTreeMap::new();
@@ -64,6 +68,9 @@ impl<'a> Check<'a> {
             ..Catalog::default()
         };
         catalog.require(&parts)?;
+        if needs_tree && catalog.trees(self.timeline, 0).next().is_none() {
+            return Err(ArchiveError::TreeGap(taken_ms));
+        }
         for start in manifest.positions() {
             let (_, gap) = catalog.chain(self.timeline, start.shard, start.revision);
             gap.map_or(Ok(()), Err)?;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::verify::verify;
-use super::{Archive, ArchiveError, Catalog, Manifest, Result, with_retries};
+use super::{Archive, ArchiveError, Catalog, Manifest, Result, TreeMark, TreeStep, with_retries};
 use crate::changes::{numbers_text, time_text};
 use crate::terminal::output::{WriteOut, print_json, say};
 
@@ -143,6 +143,15 @@ fn describe(archive: &Archive, mut catalog: Catalog, verifies: bool) -> Result<L
                 times: (time_text(range.times_ms.0), time_text(range.times_ms.1)),
             });
             listed.shards.push(ranges.collect());
+        }
+        if let Some((taken_ms, oldest)) = snapshots.first() {
+            let first = TreeMark {
+                index: oldest.tree_index(),
+                current_ms: *taken_ms,
+            };
+            let later = catalog.trees(timeline, first.index).map(TreeStep::mark);
+            let trees = std::iter::once(first).chain(later);
+            faults.extend(trees.filter_map(|tree| catalog.tree_until_ms(timeline, tree).err()));
         }
         if let Some((_, newest)) = snapshots.last()
             && timelines.last() == Some(&timeline)

@@ -4,8 +4,8 @@
 //! index are ever changed. A snapshot counts once its manifest exists. So a writer may be killed at any time.
 //!
 //! ```text
-//! restore, listing, verify -> replay, state, users -> catalog -> index, name, segment    what the objects are
-//! retention, check                                            -> store -> bucket         where they are
+//! restore, listing, verify -> replay, state, users -> catalog -> index, name, segment, trees    what the objects are
+//! retention, check                                            -> store -> bucket                where they are
 //! ```
 
 mod bucket;
@@ -23,6 +23,7 @@ mod state;
 mod store;
 #[cfg(test)]
 mod tests;
+mod trees;
 mod users;
 mod verify;
 
@@ -45,12 +46,13 @@ pub(crate) use self::catalog::{Catalog, Tail};
 pub(crate) use self::check::Check;
 use self::index::Index;
 pub(crate) use self::index::{UserChange, Users};
-pub(crate) use self::name::{Name, Span};
+pub(crate) use self::name::{Name, Span, TreeStep};
 pub(crate) use self::restore::PointFlags;
 use self::segment::Segment;
 pub(crate) use self::store::RENEWAL_INTERVAL;
 use self::store::Store;
-use crate::changes::snapshot::scratch_file;
+pub(crate) use self::trees::{TREE_BYTES_MAX, Tree, TreeMark};
+use crate::changes::snapshot::{V2_INDEX_FIRST, scratch_file};
 use crate::changes::{Position, Revision, numbers_text, time_text};
 
 /// Bytes of a snapshot in one object.
@@ -76,6 +78,8 @@ pub(crate) enum ArchiveError {
     Damaged(Name),
     #[error("the segments with revisions {first} to {last} of shard {shard} are missing")]
     Gap { shard: u32, first: i64, last: i64 },
+    #[error("the v2 tree that follows the one of {} is missing", time_text(*.0))]
+    TreeGap(i64),
     #[error("{0} does not continue the revisions before it: it belongs to another history")]
     Foreign(Name),
     #[error("the snapshot is invalid: {0}")]
@@ -108,6 +112,8 @@ pub(crate) struct Manifest {
     pub(crate) users: Option<Users>,
     /// Id of the first of the timelines that seem to have this history. Stands in for a missing history id.
     pub(crate) lineage: Option<i64>,
+    /// `None` if the follower was too old to store v2 trees.
+    pub(crate) v2_index: Option<u64>,
 }
 
 /// End of the stored segments of a shard. An older Kontiki reads and writes only the position.
@@ -118,6 +124,8 @@ pub(crate) struct Head {
     /// Time of the last successful check of the users.
     #[serde(default)]
     pub(crate) users_checked_ms: i64,
+    #[serde(default)]
+    pub(crate) tree: TreeMark,
 }
 
 pub(crate) struct Archive {
@@ -212,6 +220,7 @@ impl Archive {
                 shard,
                 span,
             } => self.read_segment(timeline, shard, span).map(drop),
+            Name::Tree { timeline, step } => self.read_tree(timeline, step).map(drop),
             Name::Index => self.read_json::<Index>(name).map(drop),
         }
     }
@@ -276,6 +285,11 @@ impl Manifest {
     /// Returns the time at which the snapshot was requested. It has every earlier change of the users.
     pub(crate) fn begun_ms(&self) -> i64 {
         self.positions().next().map_or(0, |root| root.current_ms)
+    }
+
+    /// Returns a lower bound of the index of the snapshot's v2 tree.
+    fn tree_index(&self) -> u64 {
+        self.v2_index.unwrap_or(V2_INDEX_FIRST)
     }
 
     fn history(&self) -> Option<NonZeroU64> {

@@ -29,7 +29,22 @@ pub(crate) enum Name {
         shard: u32,
         span: Span,
     },
+    Tree {
+        timeline: i64,
+        step: TreeStep,
+    },
     Index,
+}
+
+/// Change from one stored v2 tree to the next.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct TreeStep {
+    pub(crate) index: u64,
+    /// Index of the tree before, and the last time at which the source is known to have had that.
+    pub(crate) previous: u64,
+    pub(crate) after_ms: i64,
+    /// Time at which this tree was received.
+    pub(crate) seen_ms: i64,
 }
 
 /// Revisions of a segment, and the time at which the last one was received.
@@ -74,6 +89,15 @@ impl Name {
                     seen_ms: number(seen)?,
                 },
             },
+            (["v2", previous, index, after, seen], "tree") => Name::Tree {
+                timeline,
+                step: TreeStep {
+                    index: index.parse().ok()?,
+                    previous: previous.parse().ok()?,
+                    after_ms: number(after)?,
+                    seen_ms: number(seen)?,
+                },
+            },
             _ => return None,
         };
         (name.to_string() == text).then_some(name)
@@ -85,7 +109,8 @@ impl Name {
             Name::Manifest { timeline, .. }
             | Name::Head { timeline, .. }
             | Name::Part { timeline, .. }
-            | Name::Segment { timeline, .. } => timeline,
+            | Name::Segment { timeline, .. }
+            | Name::Tree { timeline, .. } => timeline,
             Name::Index => 0,
         }
     }
@@ -110,6 +135,11 @@ impl fmt::Display for Name {
                 f,
                 "shard-{shard}-{:012}-{:012}-{}.changes",
                 span.first, span.last, span.seen_ms
+            ),
+            Name::Tree { step, .. } => write!(
+                f,
+                "v2-{:012}-{:012}-{}-{}.tree",
+                step.previous, step.index, step.after_ms, step.seen_ms
             ),
         }
     }

@@ -5,6 +5,8 @@ use std::io::{self, BufWriter};
 use std::path::{Path, PathBuf};
 
 use kontiki_engine::base::ShardId;
+use kontiki_etcd::backup::import::ImportError;
+use kontiki_etcd::backup::v2;
 use kontiki_node::datadir::checkpoint::PacedFile;
 use kontiki_node::datadir::directory::DirectoryError;
 use kontiki_node::datadir::private;
@@ -16,9 +18,10 @@ use super::staging::Staging;
 use super::state::{Buckets, State};
 use super::users::{Base, Doubt, Times, has_auth};
 use super::{
-    Archive, ArchiveError, BucketFlags, Catalog, Manifest, file_error, open_snapshot,
-    revisions_text, with_retries,
+    Archive, ArchiveError, BucketFlags, Catalog, Manifest, TreeMark, TreeStep, file_error,
+    open_snapshot, revisions_text, with_retries,
 };
+use crate::changes::snapshot::{V2_INDEX_FIRST, v2_index};
 use crate::changes::{Position, numbers_text, time_text};
 use crate::terminal::output::{WriteOut, print_error, say};
 use crate::terminal::progress;
@@ -277,13 +280,15 @@ impl PointFlags {
         files: &[PacedFile],
         directory: &Path,
     ) -> Result<(), PointError> {
-        let mut saved = self.save_shards(base, files, Vec::new(), directory)?;
+        let tree = self.tree(base, &files[0]).map_err(PointError::Replay)?;
+        let mut saved = self.save_shards(base, files, vec![tree.clone()], directory)?;
         self.check_point(base, &saved.ends)?;
         let mut users_ms = base.taken_ms;
         if let Some(doubt) = base.doubt(&self.times(base.replay, &saved))? {
             let has_auth = has_auth(&files[0])?;
             // Later users may have permissions that nobody had at this point, unless all keys were open before.
-            if !has_auth && let Some((taken_ms, users)) = base.next_with_auth(directory)? {
+            if !has_auth && let Some((taken_ms, mut users)) = base.next_with_auth(directory)? {
+                users[0].extend(tree);
                 saved = self.save_shards(base, files, users, directory)?;
                 users_ms = taken_ms;
             } else if !self.accept_earlier_users {
@@ -303,6 +308,33 @@ impl PointFlags {
             time_text(users_ms)
         );
         Ok(())
+    }
+
+    /// Returns the bucket of the point's v2 tree, unless the snapshot of the `root` shard has that tree.
+    fn tree(&self, base: &Base<'_>, root: &PacedFile) -> Result<Buckets, ArchiveError> {
+        let (replay, until_ms) = (base.replay, self.until_ms(base.replay));
+        let saved = TreeMark {
+            index: v2_index(&open_snapshot(root)?).map_err(ImportError::from)?,
+            current_ms: base.taken_ms,
+        };
+        let later = replay.catalog.trees(replay.timeline, saved.index);
+        let step = later.take_while(|step| step.seen_ms <= until_ms).last();
+        let tree = step.map_or(saved, TreeStep::mark);
+        if until_ms > tree.current_ms {
+            let current_ms = replay.catalog.tree_until_ms(replay.timeline, tree)?;
+            if tree.index > V2_INDEX_FIRST && self.is_uncertain(current_ms) {
+                warn(&format!(
+                    "the v2 tree may lack the writes since {}",
+                    time_text(current_ms)
+                ));
+            }
+        }
+        let Some(step) = step else {
+            return Ok(Buckets::new());
+        };
+        let tree = with_retries(|| replay.archive.read_tree(replay.timeline, step))?;
+        let keys = (0_u64..).map(|number| number.to_be_bytes().to_vec());
+        Ok([(v2::BUCKET, keys.zip(tree.rows).collect())].into())
     }
 
     /// Fails if the newest point is wanted and cannot be proved. Warns if a point may lack writes.

@@ -111,6 +111,12 @@ pub(super) fn expired(
                 && timeline == begin.0
                 && is_before_all_snapshots(shard, span.last)
         }
+        Name::Tree { timeline, step } => {
+            let mut own = kept.iter().filter(|snapshot| snapshot.0 == begin.0);
+            oldest_needed.is_some()
+                && timeline == begin.0
+                && own.all(|(_, _, manifest)| step.index <= manifest.tree_index())
+        }
         Name::Head { .. } | Name::Index => false,
     };
     catalog.names.iter().copied().filter(is_expired).collect()

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 
+use bytes::Bytes;
 use kontiki_engine::base::LeaseId;
 use kontiki_engine::base::limits::SALVAGE_LEASE_SECONDS;
 use kontiki_engine::keyspace::leases::{Grant, StoredLease};
@@ -19,7 +20,7 @@ use kontiki_etcd::backup::records::{Record, RecordKey, lease_key, lease_record, 
 use crate::changes::{Revision, read_records};
 
 /// Keys and values of whole buckets, by the buckets' names.
-pub(super) type Buckets = BTreeMap<&'static str, Vec<(Vec<u8>, Vec<u8>)>>;
+pub(super) type Buckets = BTreeMap<&'static str, Vec<(Vec<u8>, Bytes)>>;
 
 #[derive(Default)]
 pub(super) struct State {

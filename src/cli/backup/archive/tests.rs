@@ -56,6 +56,7 @@ fn names() {
         "1-snapshot-2-shard-0-00003.part",
         "1-shard-4.head",
         "snapshots.index",
+        "1-v2-000000000002-000000000009-70-77.tree",
         "1-shard-0-000000000002-000000000009-77.changes",
     ] {
         assert_eq!(Name::parse(name).expect(name).to_string(), name);
@@ -111,6 +112,7 @@ fn retention() {
                 shards,
                 users: None,
                 lineage: None,
+                v2_index: None,
             },
         ));
     }
@@ -178,6 +180,7 @@ fn user_changes() {
                 shards,
                 users,
                 lineage: None,
+                v2_index: None,
             },
         )
     };

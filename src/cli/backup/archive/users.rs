@@ -112,7 +112,7 @@ fn read_buckets(file: &PacedFile) -> Result<Buckets> {
     for name in BUCKETS {
         let rows = buckets.entry(name).or_default();
         snapshot.bucket(name, &mut |key, value| {
-            rows.push((key.to_vec(), value.to_vec()));
+            rows.push((key.to_vec(), value.to_vec().into()));
             Ok::<_, ImportError>(())
         })?;
     }

@@ -11,7 +11,7 @@ use super::state::State;
 use super::{Archive, ArchiveError, Catalog, Manifest, Name, Result, open_snapshot, with_retries};
 use crate::changes::Position;
 
-/// Returns the faults of a timeline's parts and segments, and takes those objects out of the catalog.
+/// Returns the faults of a timeline's parts, segments and v2 trees, and takes those objects out of the catalog.
 pub(super) fn verify(
     archive: &Archive,
     catalog: &mut Catalog,
@@ -43,8 +43,10 @@ pub(super) fn verify(
         }
     }
     let is_left = |name: &Name| {
-        matches!(name, Name::Part { .. } | Name::Segment { .. })
-            && name.timeline() == timeline
+        matches!(
+            name,
+            Name::Part { .. } | Name::Segment { .. } | Name::Tree { .. }
+        ) && name.timeline() == timeline
             && !read.contains(name)
     };
     let left = Vec::from_iter(catalog.names.iter().copied().filter(is_left));

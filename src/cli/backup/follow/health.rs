@@ -43,10 +43,11 @@ impl Follower<'_> {
         while timeline.has_snapshot() {
             let is_last = is_done();
             let (taken_ms, ends) = (timeline.snapshot_ms.load(SeqCst), timeline.stored());
+            let tree_index = timeline.trees.stored().index;
             let checked = check.manifest(taken_ms).and_then(|manifest| {
                 let begun = now();
                 if begun >= listing_due {
-                    let listed = check.list(taken_ms, &manifest, &ends)?;
+                    let listed = check.list(taken_ms, &manifest, &ends, tree_index)?;
                     let due = now() + now().since(begun) * LISTING_PAUSE_FACTOR;
                     check.read(listed, &is_done)?;
                     listing_due = due;
@@ -104,8 +105,9 @@ impl Follower<'_> {
             (Proof::Intact, Some(users_ms)) => {
                 let snapshot_ms = timeline.snapshot_ms.load(SeqCst);
                 let positions = timeline.stored();
+                let others_ms = users_ms.min(timeline.trees.stored().current_ms);
                 self.metrics
-                    .note_restorable(snapshot_ms, &positions, users_ms);
+                    .note_restorable(snapshot_ms, &positions, others_ms);
             }
             (Proof::Lost, _) => self.metrics.note_loss(),
             _ => self.metrics.note_unproved(),

@@ -53,6 +53,11 @@ impl Lane {
         lock(&self.stored).clone()
     }
 
+    /// Returns the last time at which the source had no revision that the reader lacks.
+    pub(super) fn read_ms(&self) -> i64 {
+        lock(&self.queue).current_ms
+    }
+
     /// Fills the queue until the timeline or the command ends. After a signal, first reads what the source has by then.
     pub(super) fn read(
         &self,
@@ -114,7 +119,7 @@ impl Lane {
     /// Stores the queue until the reader has ended and the queue is empty.
     pub(super) fn write(&self, follower: &Follower<'_>, timeline: &Timeline) {
         let mut head_due = now() + HEAD_INTERVAL;
-        let mut begun = now();
+        let (mut begun, mut tree_index) = (now(), timeline.trees.stored().index);
         loop {
             let left = follower
                 .flags
@@ -130,7 +135,8 @@ impl Lane {
             });
             begun = now();
             let (revisions, current_ms, is_last) = self.take();
-            let has_changes = !revisions.is_empty();
+            let last_index = std::mem::replace(&mut tree_index, timeline.trees.stored().index);
+            let has_changes = !revisions.is_empty() || tree_index != last_index;
             let Some(end) = self.write_segment(follower, timeline, revisions, current_ms) else {
                 return follower.fail(UNSTORED);
             };

@@ -87,14 +87,14 @@ impl Metrics {
         Ok(metrics)
     }
 
-    /// Notes the positions that a restore can reach. The source had the snapshot's users at `users_ms`.
-    pub(super) fn note_restorable(&self, snapshot_ms: i64, positions: &[Position], users_ms: i64) {
+    /// Notes the positions that a restore can reach. The source had the stored users and v2 tree at `others_ms`.
+    pub(super) fn note_restorable(&self, snapshot_ms: i64, positions: &[Position], others_ms: i64) {
         let times = positions.iter().map(|at| at.current_ms);
         *lock(&self.held) = Held {
             is_restorable: true,
             snapshot_ms,
             revisions: positions.iter().map(|at| at.revision).collect(),
-            current_ms: times.fold(users_ms, i64::min),
+            current_ms: times.fold(others_ms, i64::min),
         };
     }
 

@@ -1,15 +1,16 @@
 //! `kontiki backup --follow`: copies the change stream of a cluster into an archive, until a signal ends it.
 //!
-//! Each shard has a [`Lane`] with two threads. The main thread saves the snapshots, one thread watches the users, and one
-//! checks the archive. When the stream of any shard breaks, or the archive loses an object, the timeline ends for all
-//! shards. A new snapshot starts the next one. Once it has started, the follower retries after every error, except
-//! rejected credentials.
+//! Each shard has a [`Lane`] with two threads. The main thread saves the snapshots, and one thread each watches the users,
+//! watches the v2 tree, and checks the archive. When the stream of any shard breaks, or the archive loses an object, the
+//! timeline ends for all shards. A new snapshot starts the next one. Once it has started, the follower retries after
+//! every error, except rejected credentials.
 
 mod health;
 mod lane;
 mod metrics;
 mod snapshots;
 mod source;
+mod trees;
 mod users;
 
 use std::fmt::Display;
@@ -32,10 +33,11 @@ use self::lane::Lane;
 use self::metrics::Metrics;
 use self::snapshots::Checked;
 use self::source::Source;
+use self::trees::TreeWatch;
 use self::users::UserWatch;
 use crate::backup::archive::{
-    Archive, ArchiveError, BucketFlags, Catalog, Head, RENEWAL_INTERVAL, Tail, revisions_text,
-    with_retries,
+    Archive, ArchiveError, BucketFlags, Catalog, Head, RENEWAL_INTERVAL, Tail, TreeMark,
+    revisions_text, with_retries,
 };
 use crate::changes::stream::Break;
 use crate::changes::{Position, time_text, wall_ms};
@@ -114,6 +116,7 @@ struct Timeline {
     has_diverged: AtomicBool,
     lanes: Vec<Lane>,
     users: UserWatch,
+    trees: TreeWatch,
     /// Time of the newest stored snapshot. While it is zero, no point of the timeline can be restored.
     snapshot_ms: AtomicI64,
     proof: Mutex<Proof>,
@@ -254,6 +257,12 @@ impl Follower<'_> {
                     .users
                     .run(self, timeline, own, || is_done.load(SeqCst))
             });
+            let own = source.fork();
+            scope.spawn(move || {
+                timeline
+                    .trees
+                    .run(self, timeline, own, || is_done.load(SeqCst))
+            });
             scope.spawn(move || self.check_archive(timeline, || is_done.load(SeqCst)));
             self.save_snapshots(source, timeline, first);
             self.delays_stop.store(false, SeqCst);
@@ -303,6 +312,7 @@ impl Follower<'_> {
         let head = Head {
             position: position.clone(),
             users_checked_ms: timeline.users.checked_ms(),
+            tree: timeline.trees.stored(),
         };
         self.archive.write_head(timeline.id, &head)
     }
@@ -372,7 +382,11 @@ impl Timeline {
     fn start(id: i64, first: &Checked) -> Timeline {
         let starts = &first.snapshot.positions;
         let users = UserWatch::new(Some(first.users), starts[0].current_ms, None);
-        Timeline::new(id, starts, users, 0)
+        let tree = TreeMark {
+            index: first.v2_index,
+            current_ms: starts[0].current_ms,
+        };
+        Timeline::new(id, starts, users, tree, 0)
     }
 
     fn resume(tail: &Tail) -> Timeline {
@@ -380,11 +394,23 @@ impl Timeline {
         let users = UserWatch::new(tail.manifest.users, tail.users_checked_ms, unsaved_ms);
         Timeline {
             lineage: tail.manifest.lineage.unwrap_or(tail.timeline),
-            ..Timeline::new(tail.timeline, &tail.positions, users, tail.taken_ms)
+            ..Timeline::new(
+                tail.timeline,
+                &tail.positions,
+                users,
+                tail.tree,
+                tail.taken_ms,
+            )
         }
     }
 
-    fn new(id: i64, starts: &[Position], users: UserWatch, snapshot_ms: i64) -> Timeline {
+    fn new(
+        id: i64,
+        starts: &[Position],
+        users: UserWatch,
+        tree: TreeMark,
+        snapshot_ms: i64,
+    ) -> Timeline {
         let lane = |start: &Position| Lane::new(start.clone(), starts.len());
         Timeline {
             id,
@@ -394,6 +420,7 @@ impl Timeline {
             has_diverged: AtomicBool::new(false),
             lanes: starts.iter().map(lane).collect(),
             users,
+            trees: TreeWatch::new(tree),
             snapshot_ms: AtomicI64::new(snapshot_ms),
             proof: Mutex::new(Proof::None),
             is_verified: AtomicBool::new(false),
@@ -515,7 +542,13 @@ mod tests {
             revision,
             ..Position::default()
         };
-        Timeline::new(1, &[start], UserWatch::new(None, 0, None), 0)
+        Timeline::new(
+            1,
+            &[start],
+            UserWatch::new(None, 0, None),
+            TreeMark::default(),
+            0,
+        )
     }
 
     /// Goal: each sign of a replaced source ends a lineage. A snapshot without a history id ends no timeline.

@@ -14,6 +14,7 @@ use super::{
     Follower, SNAPSHOT_PAUSE_MIN, SNAPSHOT_RETRY, Timeline, Warnings, log, milliseconds, warn,
 };
 use crate::backup::archive::{Manifest, Name, Users, open_snapshot, revisions_text};
+use crate::changes::snapshot::v2_index;
 use crate::changes::stream::{Snapshot, take_snapshot};
 use crate::changes::wall_ms;
 use crate::terminal::failure::{Failure, Outcome};
@@ -32,10 +33,11 @@ const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) struct Checked {
     pub(super) snapshot: Snapshot,
     pub(super) users: Users,
+    pub(super) v2_index: u64,
 }
 
 impl Follower<'_> {
-    /// Returns when the timeline or the command ends. After a signal, first saves changed users.
+    /// Returns when the timeline or the command ends. After a signal, first saves a changed v2 tree and changed users.
     pub(super) fn save_snapshots(
         &self,
         source: &Source,
@@ -57,6 +59,7 @@ impl Follower<'_> {
             let has_work = || is_over() || self.interrupt.is_raised() || is_due();
             wait(Duration::MAX, self.making_room(None, has_work));
             if self.interrupt.is_raised() && !is_over() {
+                timeline.trees.await_current(self);
                 timeline.users.await_check();
             }
             let is_cancelled = || is_over() || self.interrupt.is_raised() && !lacks_users();
@@ -147,7 +150,11 @@ impl Follower<'_> {
     fn write_parts(
         &self,
         timeline: &Timeline,
-        Checked { snapshot, users }: &Checked,
+        Checked {
+            snapshot,
+            users,
+            v2_index,
+        }: &Checked,
         is_over: impl Fn() -> bool,
     ) -> Option<Manifest> {
         let is_over = self.making_room(Some(snapshot.taken_ms), is_over);
@@ -176,6 +183,7 @@ impl Follower<'_> {
             shards,
             users: Some(*users),
             lineage: Some(timeline.lineage),
+            v2_index: Some(*v2_index),
         })
     }
 
@@ -249,12 +257,19 @@ impl Checked {
             let database = open_snapshot(&file).map_err(Failure::error)?;
             let table = check(&database)
                 .map_err(|error| Failure::error(format!("it could not be restored: {error}")))?;
-            Ok(Users::of(&table))
+            Ok((
+                Users::of(&table),
+                v2_index(&database).map_err(Failure::error)?,
+            ))
         };
-        let users = snapshot.files.iter().map(check);
-        // The root shard owns the users.
-        let users = users.collect::<Outcome<Vec<_>>>()?[0];
-        Ok(Checked { snapshot, users })
+        let shards = snapshot.files.iter().map(check);
+        // The root shard owns the users and the v2 tree.
+        let (users, v2_index) = shards.collect::<Outcome<Vec<_>>>()?[0];
+        Ok(Checked {
+            snapshot,
+            users,
+            v2_index,
+        })
     }
 }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use kontiki_harness::server::free_port;
 
 use super::*;
+use crate::cluster::group::eventually;
 use crate::cluster::migrate::Migration;
 
 const ENABLE_AUTH: [&str; 3] = [
@@ -46,7 +47,7 @@ fn auth_at(source: &Group, point: &str) -> String {
 /// the newest point has the same bytes as before, or fails.
 #[test]
 fn every_object_is_missed() {
-    let source = single("objects", &[]);
+    let source = single("objects", &["--enable-v2"]);
     let follower = Follower::start(&source, &[]).expect("saved a snapshot");
     ctl(&source, &["put a 1"]);
     follower.stop();
@@ -55,6 +56,10 @@ fn every_object_is_missed() {
     ctl(&source, &["put a 5", "role add reader"]);
     let follower = follower.expect("saved a snapshot at revision 6");
     ctl(&source, &["put a 6"]);
+    for count in 1..=2 {
+        put_v2(&source, "a", "1");
+        eventually(|| files(&archive(&source), ".tree").len() == count);
+    }
     follower.stop();
     let newest = || {
         restore(&source, "--save=saved")?;
