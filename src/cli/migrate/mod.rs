@@ -26,11 +26,14 @@ use clap::{Args, Subcommand};
 use kontiki_client::flags::listed;
 use kontiki_client::{Client, Fallback, Settings, in_parallel};
 use kontiki_engine::shard::event::MigrationRefusal;
-use kontiki_etcd::api::pb::kontiki::MigrationPhase;
+use kontiki_etcd::api::pb::etcdserverpb::StatusRequest;
+use kontiki_etcd::api::pb::kontiki::{MigrationPhase, V2TreeRequest};
+use kontiki_etcd::api::status::Code;
 
 use self::copier::Copier;
 use self::retries::Retries;
 use self::target::Target;
+use crate::changes::snapshot::V2_INDEX_FIRST;
 use crate::changes::stream::read_header;
 use crate::changes::{time_text, wall_ms};
 use crate::connect::flags::{Flags, duration};
@@ -205,10 +208,10 @@ fn start(mut target: Target, mut source: Client, without_v2: bool, checks_hashes
     history::check_stored(&state)?;
     history::bind_source(&mut source, &state)?;
     read_header(&mut source, "").map_err(history::unreadable)?;
-    if !without_v2 && has_v2_keys(&source) {
+    if !without_v2 && may_have_v2_keys(&mut source).map_err(history::unreadable)? {
         return Err(Failure::error(
-            "the source has keys of the v2 API, which a migration does not copy: add --without-v2, and copy them with \
-             `kontiki ctl copy-v2` after the cut-over",
+            "the source may have keys of the v2 API, which a migration does not copy: add --without-v2, and copy them \
+             with `kontiki ctl copy-v2` after the cut-over",
         ));
     }
     cut_over::clear_alarm(&mut source, &state)?;
@@ -230,14 +233,24 @@ fn start(mut target: Target, mut source: Client, without_v2: bool, checks_hashes
     }
 }
 
-/// A source that denies the listing may have such keys.
-fn has_v2_keys(source: &Client) -> bool {
-    match source.form("GET", "/v2/keys/", "") {
+/// Returns false only if the source has shown that it has no such keys, or cannot have any.
+fn may_have_v2_keys(source: &mut Client) -> Outcome<bool> {
+    // Unlike a listing, this call covers hidden keys, and members without --enable-v2.
+    match source.call(&V2TreeRequest { index_only: true }) {
+        Err(error) if error.cause().has_code(Code::Unimplemented) => {}
+        response => return Ok(response?.index > V2_INDEX_FIRST),
+    }
+    Ok(match source.form("GET", "/v2/keys/", "") {
         Ok((200, body)) => serde_json::from_str::<serde_json::Value>(&body)
             .is_ok_and(|listing| listing["node"]["nodes"].get(0).is_some()),
-        Ok((status, _)) => matches!(status, 401 | 403),
-        Err(_) => false,
-    }
+        Ok((404, _)) => false,
+        Ok((401 | 403, _)) => true,
+        // The endpoint may serve only gRPC. etcd has had no v2 API since 3.6.
+        _ => {
+            let version = source.call(&StatusRequest {})?.version;
+            version.starts_with("3.4.") || version.starts_with("3.5.")
+        }
+    })
 }
 
 fn refusal(refusal: impl Into<MigrationRefusal>) -> kontiki_engine::shard::event::Refusal {

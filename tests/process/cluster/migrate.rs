@@ -249,3 +249,16 @@ fn cut_over() {
     check("finish --yes", "The new cluster serves", true);
     check("abort", "the migration is finished", false);
 }
+
+/// Goal: `start` notices a v2 key that no listing shows.
+#[test]
+fn hidden_v2_keys_stop_the_start() {
+    let mut migration = Migration::new();
+    let source = &mut migration.source;
+    source.kill(0);
+    source.options[0].extra.push("--enable-v2".to_owned());
+    source.start_missing();
+    let page = source.exchange(0, "PUT /v2/keys/_locks/a?value=1 HTTP/1.0\r\n\r\n");
+    assert!(page.contains("201 Created"), "{page}");
+    wait_for_text(&migration.spawn("start").1, "add --without-v2");
+}
