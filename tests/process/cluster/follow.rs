@@ -13,7 +13,9 @@ use kontiki_harness::client::block_on;
 use kontiki_harness::messages::{KeyValue, RANGE, RangeRequest, RangeResponse};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::cluster::group::{Group, client_command, program, put, wait_for, wait_for_text};
+use crate::cluster::group::{
+    Group, client_command, eventually, program, put, wait_for, wait_for_text,
+};
 
 pub(super) struct Follower {
     child: Child,
@@ -387,6 +389,23 @@ fn shards_at_a_time() {
     assert!(ctl(&copy, &[&format!("lease timetolive {lease}")]).contains("TTL(5000s)"));
     check_refused(&source, "--to-revision=3", "pass one revision for each");
     restore(&source, "--to-revision=2,5 --save=mixed").expect("a revision for each shard");
+}
+
+/// Goal: a time at which no follower ran is refused, if its point may lack the writes of more than two seconds.
+#[test]
+fn times_of_an_outage_are_refused() {
+    let source = single("outage", &[]);
+    Follower::start(&source, &[])
+        .expect("saved a snapshot")
+        .stop();
+    ctl(&source, &["put a 1"]);
+    let seconds = || std::time::UNIX_EPOCH.elapsed().expect("a time").as_secs();
+    let time = seconds() + 4;
+    eventually(|| seconds() >= time);
+    let follower = Follower::start(&source, &[]);
+    listed(&source, "revisions 1 to 2,");
+    follower.stop();
+    check_refused(&source, &format!("--to-time={time}"), "--to-revision 1 ");
 }
 
 /// Goal: a timeline continues although its snapshot has each shard compacted at its last revision, a put or a deletion.

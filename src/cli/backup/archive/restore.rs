@@ -26,7 +26,7 @@ use crate::changes::{Position, numbers_text, time_text};
 use crate::terminal::output::{WriteOut, print_error, say};
 use crate::terminal::progress;
 
-/// Uncertainty of a point in time above which the user is warned.
+/// Uncertainty of a point in time above which a restore fails.
 const UNCERTAINTY_MS_MAX: i64 = 2_000;
 const HEADING: &str = "Archive of `kontiki backup --follow`";
 
@@ -107,6 +107,17 @@ pub(crate) enum PointError {
     )]
     Unproved {
         doubt: Box<ArchiveError>,
+        timeline: i64,
+        revisions: String,
+    },
+    #[error(
+        "the follower was behind at that time, so shard {shard} may lack the writes since {}. Pass --timeline {timeline} \
+         --to-revision {revisions} for that point, or a later revision",
+        time_text(*since_ms)
+    )]
+    Behind {
+        shard: u32,
+        since_ms: i64,
         timeline: i64,
         revisions: String,
     },
@@ -337,7 +348,7 @@ impl PointFlags {
         Ok([(v2::BUCKET, keys.zip(tree.rows).collect())].into())
     }
 
-    /// Fails if the newest point is wanted and cannot be proved. Warns if a point may lack writes.
+    /// Fails if a point may lack writes: the newest point, or the one at a time.
     fn check_point(&self, base: &Base<'_>, ends: &[Position]) -> Result<(), PointError> {
         let replay = base.replay;
         if self.goal(0) == Goal::Newest
@@ -349,15 +360,13 @@ impl PointFlags {
                 revisions: revisions_text(ends),
             });
         }
-        for end in ends {
-            if self.is_uncertain(end.current_ms) {
-                warn(&format!(
-                    "the follower was behind at that time, so shard {} may lack the writes since {}. Use \
-                     --to-revision for a later point",
-                    end.shard,
-                    time_text(end.current_ms)
-                ));
-            }
+        if let Some(end) = ends.iter().find(|end| self.is_uncertain(end.current_ms)) {
+            return Err(PointError::Behind {
+                shard: end.shard,
+                since_ms: end.current_ms,
+                timeline: replay.timeline,
+                revisions: revisions_text(ends),
+            });
         }
         if let Some(fault) = replay.catalog.index_fault() {
             warn(&format!("{fault}, so lost snapshots cannot be detected"));

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use kontiki_harness::server::free_port;
 
 use super::*;
-use crate::cluster::group::eventually;
 use crate::cluster::migrate::Migration;
 
 const ENABLE_AUTH: [&str; 3] = [

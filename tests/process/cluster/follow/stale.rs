@@ -5,7 +5,6 @@ use std::os::unix::fs::PermissionsExt as _;
 use kontiki_harness::server::Server;
 
 use super::*;
-use crate::cluster::group::eventually;
 
 const SCRIPT: &str = concat!(
     include_str!("../../../../src/cli/deploy/schedule.sh"),
@@ -69,8 +68,14 @@ impl Job {
         let name = self.directory.display();
         let found = self.revisions(&["backup-", "snapshot-"]);
         assert_eq!(found, confirmed, "{name}");
-        // That script leaves an unconfirmed backup in its temporary directory.
-        if self.script != Some(RELEASED_SCRIPT) {
+        if self.script == Some(RELEASED_SCRIPT) {
+            // That script leaves the last unconfirmed backup in its temporary directory.
+            let is_left = self.directory.join("incomplete").exists();
+            assert_eq!(is_left, !unconfirmed.is_empty());
+            let mut left = is_left.then(|| files(&self.directory.join("incomplete"), ""));
+            let last = left.as_mut().and_then(Vec::pop);
+            assert!(last.is_none_or(|last| last.join("manifest.json").exists()));
+        } else {
             assert_eq!(self.revisions(&["unconfirmed"]), unconfirmed, "{name}");
         }
     }

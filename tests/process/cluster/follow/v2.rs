@@ -1,7 +1,6 @@
 //! The v2 tree in a continuous backup.
 
 use super::*;
-use crate::cluster::group::eventually;
 
 /// Returns a listing with its index, and the file `_hidden`.
 fn tree(group: &Group) -> Vec<String> {
