@@ -301,7 +301,9 @@ fn two_shards_of_b7585e21() {
         ("newest", "", 1_350),
         ("earlier", " --to-time=2026-12-28T20:34:24Z", 1_032),
     ] {
-        check(&restore_point(&group, name, point, &flags), keys);
+        // That version has not checked the users.
+        let point = format!("{point} --accept-earlier-users");
+        check(&restore_point(&group, name, &point, &flags), keys);
     }
 }
 

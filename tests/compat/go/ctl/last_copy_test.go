@@ -54,7 +54,7 @@ func TestIncompleteSnapshots(t *testing.T) {
 	awaitOutput(t, "no leader", "--endpoints", m.Address, "endpoint", "status")
 	contains(t, ctl(t, "", "--endpoints", m.Address, "snapshot", "save", path("alone.db"), "--shard=0"), lacksWrites, "Snapshot saved")
 	m.AwaitLog(t, lacksWrites, func() {})
-	contains(t, ctl(t, "", "--endpoints", m.Address, "backup", path("alone")), lacksWrites, "Backup saved")
+	ctl(t, "an unconfirmed backup is saved", "--endpoints", m.Address, "backup", path("alone"))
 }
 
 // TestBackupOfStoppedMember: with the majority lost, the log on another disk and authentication on, the directories of the
