@@ -46,6 +46,7 @@ static HOOKS: LazyLock<extent_hooks_t> = LazyLock::new(|| extent_hooks_t {
     decommit: None,
     purge_forced: Some(purge),
     purge_lazy: Some(purge_locked),
+    merge: Some(merge),
     ..**DEFAULT_HOOKS
 });
 
@@ -98,6 +99,22 @@ unsafe extern "C" fn map(
         *commit = true;
         default(hooks, address, size, alignment, zero, commit, arena)
     }
+}
+
+/// Permits each merge of adjacent runs of pages, as the default does for mapped memory.
+///
+/// jemalloc holds the arena's lock here. If the thread has never allocated, the default would allocate its cache, and wait
+/// for that lock forever.
+extern "C" fn merge(
+    _hooks: *mut extent_hooks_t,
+    _first: *mut c_void,
+    _first_size: usize,
+    _second: *mut c_void,
+    _second_size: usize,
+    _is_committed: bool,
+    _arena: c_uint,
+) -> bool {
+    false
 }
 
 /// Returns free pages to the kernel. Returns `true` on failure; jemalloc then calls [`purge_locked`].

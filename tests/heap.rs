@@ -14,6 +14,7 @@ use kontiki::keyspace::relocate::Relocation;
 use kontiki::keyspace::steps::Steps;
 use kontiki::runtime::heap;
 use rkyv::rancor::Error;
+use tikv_jemalloc_ctl::{Access as _, AsName as _};
 
 /// Sets the heap up as a member does. Tests that depend on the state of the whole heap hold the result.
 fn own_heap() -> LockResult<MutexGuard<'static, ()>> {
@@ -60,6 +61,18 @@ fn turnover_counts_allocated_and_freed_bytes() {
     assert_eq!(heap::thread_turnover_bytes() - before, 4_096);
     drop(buffer);
     assert_eq!(heap::thread_turnover_bytes() - before, 8_192);
+}
+
+/// Goal: a thread that has never allocated can free a buffer beside free pages of the first arena, without a deadlock.
+#[test]
+fn new_threads_free_without_deadlock() {
+    let _alone = own_heap();
+    let arena = b"thread.arena\0".name();
+    arena.write(0_u32).expect("the first arena");
+    for buffer in [(); 16].map(|()| black_box(vec![1_u8; 1 << 20])) {
+        let thread = std::thread::spawn(move || drop(buffer));
+        thread.join().expect("it ends");
+    }
 }
 
 /// Applies and commits one entry.
