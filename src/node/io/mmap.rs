@@ -50,7 +50,7 @@ impl MappedSegment {
     }
 
     /// Copies `parts` to `offset`, and returns the mapping. The caller makes sure that no sync of this segment is in
-    /// flight and that no page is written twice.
+    /// flight and that no synced page of a log is written again.
     ///
     /// # Errors
     /// The kernel cannot provide a page. A part of the bytes may be in the file.

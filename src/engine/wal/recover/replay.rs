@@ -69,13 +69,15 @@ impl Recovery {
                         continue;
                     }
                     self.end = error;
-                    self.noted_end = self.is_noted(header, file.page(offset)).then(|| Damage {
-                        segment,
-                        offset,
-                        index: self.last_index.next(),
-                        cause: Cause::Commit(error),
-                        evidence: Evidence::Noted,
-                    });
+                    self.noted_end =
+                        self.is_noted(header, error, file.page(offset))
+                            .then(|| Damage {
+                                segment,
+                                offset,
+                                index: self.last_index.next(),
+                                cause: Cause::Commit(error),
+                                evidence: Evidence::Noted,
+                            });
                     self.note_evidence(header, file, offset);
                     return;
                 }
@@ -84,13 +86,13 @@ impl Recovery {
     }
 
     /// Returns whether the note names the invalid commit that should begin with `page`.
-    fn is_noted(&self, header: &SegmentHeader, page: &[u8]) -> bool {
+    fn is_noted(&self, header: &SegmentHeader, error: CommitError, page: &[u8]) -> bool {
         let place = (header.salt, self.next_commit, self.chain);
         let Some(note) = self.note else {
             return false;
         };
         // A note outlives a cut, and the runs of a version that keeps none. Its commit may have been given up since.
-        let is_given_up = match self.end {
+        let is_given_up = match error {
             CommitError::Absent => self.was_cut,
             CommitError::BodyChecksum => CommitHeader::checksum_in(page) != note.checksum,
             _ => false,
