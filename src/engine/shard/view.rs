@@ -165,7 +165,7 @@ impl Shard {
     pub fn is_at_rest(&self) -> bool {
         let stuck = self.storage.space.lacks_segment && self.storage.spare.is_none();
         let at_rest = stuck || !(self.storage.log.has_work() || self.storage.log.needs_seal());
-        at_rest && !self.storage.log.in_flight() || self.has_deleted_files()
+        (at_rest && !self.storage.log.in_flight()) || self.has_deleted_files()
     }
 
     /// Returns whether nothing depends on prompt ticks: a lone leader without requests, leases or periodic work.

@@ -125,8 +125,11 @@ impl LogFile {
     pub(super) fn open(path: &Path, mode: WriteMode) -> LogFile {
         loop {
             match LogFile::try_open(path, mode) {
-                Ok(file) => return file,
-                Err(_) if presence::is_missing() => pause(SPACE_RETRY),
+                Ok(log) => {
+                    presence::watch_segment(path, &log.file);
+                    return log;
+                }
+                Err(_) if presence::check_deleted() => pause(SPACE_RETRY),
                 Err(error) => error.stop(path),
             }
         }

@@ -1,8 +1,8 @@
 //! The check that the directories of a running member are still at their paths.
 //!
 //! Open files keep working after their deletion or a lazy unmount, so nothing else notices before the next log segment.
-//! Runs on a thread of its own, periodically and after each deletion in these directories. A missing directory must never
-//! end the process, whose memory may hold the last copy of the data.
+//! Runs on a thread of its own, periodically and after each deletion in these directories. Deleted files must never end
+//! the process, whose memory may hold the last copy of the data.
 
 use std::fs::{self, File};
 use std::io;
@@ -10,17 +10,15 @@ use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kontiki_engine::base::ShardId;
-use kontiki_engine::base::limits::SEGMENT_SIZE_BYTES;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 
 use super::directory::{DataDirectory, DirectoryError, failed};
 use super::identity;
-use super::survey::segment_files;
 use crate::io::background::spawn_background;
 use crate::io::clock::pause;
 use crate::io::meters::gauges;
@@ -39,14 +37,24 @@ pub(crate) fn is_deleted() -> bool {
     IS_DELETED.load(Ordering::Relaxed)
 }
 
-/// Checks whether a directory is missing. A thread that has failed to use a path then retries, instead of ending the process.
-pub(crate) fn is_missing() -> bool {
-    check().is_some()
+/// Checks for deleted files now. A thread that has failed to use a path then retries, instead of ending the process.
+pub(crate) fn check_deleted() -> bool {
+    check();
+    is_deleted()
+}
+
+/// Watches the segment that takes the commits of its log from now on.
+pub(super) fn watch_segment(path: &Path, file: &File) {
+    watched().watch_segment(path, file);
+}
+
+fn watched() -> MutexGuard<'static, Presence> {
+    WATCHED.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Returns the worst absence, with its first directory.
 fn check() -> Option<(Absence, PathBuf)> {
-    let mut presence = WATCHED.lock().unwrap_or_else(PoisonError::into_inner);
+    let presence = watched();
     let worst = presence.worst();
     IS_DELETED.store(
         matches!(worst, Some((Absence::Deleted, _))),
@@ -87,11 +95,12 @@ impl Absence {
 
     #[must_use]
     pub fn remedy(self) -> String {
+        const HURRY: &str = "Act now: the member exits when it cannot create its next log segment.";
         const SAVE: &str = "keep the member running, because it may hold the last copy. In its --data-dir, create \
                             shard-N/checkpoints for each shard, owned by the member's user, and run `kontiki backup` \
                             at this member. Then replace the member, or restore that backup";
         match self {
-            Self::Renamed => "Rename the directory back, and run `explain` again.".to_owned(),
+            Self::Renamed => format!("Rename the directory back, and run `explain` again. {HURRY}"),
             Self::Inaccessible => {
                 format!(
                     "Mount its disk, or move the directory back. If the files are lost, {SAVE}."
@@ -133,7 +142,7 @@ impl Presence {
         let mut reported = None;
         // A user may have no inotify instance left.
         let deletions = self.deletions().ok();
-        *WATCHED.lock().unwrap_or_else(PoisonError::into_inner) = self;
+        *watched() = self;
         let report = move || {
             loop {
                 await_deletion(deletions.as_ref());
@@ -158,6 +167,13 @@ impl Presence {
         spawn_background("presence", report).map(drop)
     }
 
+    fn watch_segment(&mut self, path: &Path, file: &File) {
+        let mut logs = self.0.iter_mut();
+        if let Some(log) = logs.find(|log| path.parent() == Some(&log.path)) {
+            log.content = Content::Log(file.try_clone().ok());
+        }
+    }
+
     /// Returns a descriptor that is readable after a deletion in one of the directories.
     fn deletions(&self) -> io::Result<OwnedFd> {
         let events = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
@@ -168,8 +184,8 @@ impl Presence {
     }
 
     /// Returns the worst absence, with its first directory.
-    fn worst(&mut self) -> Option<(Absence, &Path)> {
-        let last_first = self.0.iter_mut().rev();
+    fn worst(&self) -> Option<(Absence, &Path)> {
+        let last_first = self.0.iter().rev();
         let absent = last_first.filter_map(|one| Some((one.absence()?, one.path.as_path())));
         absent.max_by_key(|(absence, _)| *absence)
     }
@@ -189,10 +205,8 @@ fn await_deletion(deletions: Option<&OwnedFd>) {
 /// Files that a directory must have.
 enum Content {
     Identity,
-    /// Segments, with the newest one that was seen.
+    /// The segment that takes commits, once it is open.
     Log(Option<File>),
-    /// All segments were deleted. Neither a later segment nor a copy brings back the open one.
-    LostLog,
     Any,
 }
 
@@ -213,7 +227,7 @@ impl Watched {
         })
     }
 
-    fn absence(&mut self) -> Option<Absence> {
+    fn absence(&self) -> Option<Absence> {
         let Ok(own) = self.handle.metadata() else {
             return Some(Absence::Inaccessible);
         };
@@ -232,29 +246,11 @@ impl Watched {
         }
     }
 
-    fn is_emptied(&mut self) -> bool {
-        match &mut self.content {
+    fn is_emptied(&self) -> bool {
+        match &self.content {
             Content::Identity => !identity::exists(&self.path),
-            Content::Log(seen) => {
-                let Ok(mut segments) = segment_files(&self.path) else {
-                    return false;
-                };
-                // A start removes a short spare.
-                segments.retain(|file| file.size_bytes == SEGMENT_SIZE_BYTES);
-                if let Some(newest) = segments.last() {
-                    let opened = File::open(self.path.join(newest.sequence.file_name()));
-                    *seen = opened.ok().or(seen.take());
-                    return false;
-                }
-                let metadata = seen.as_ref().and_then(|file| file.metadata().ok());
-                let is_lost = metadata.is_some_and(|metadata| metadata.nlink() == 0);
-                if is_lost {
-                    self.content = Content::LostLog;
-                }
-                is_lost
-            }
-            Content::LostLog => true,
-            Content::Any => false,
+            Content::Log(Some(segment)) => segment.metadata().is_ok_and(|found| found.nlink() == 0),
+            Content::Log(None) | Content::Any => false,
         }
     }
 
@@ -280,14 +276,17 @@ mod tests {
             .unwrap();
         let shards = [ShardId(0), ShardId(1)];
         for shard in shards {
-            let log = directory.log_directory(shard).unwrap();
-            let segment = File::create(log.join("0000000000000001.wal")).unwrap();
-            segment.set_len(SEGMENT_SIZE_BYTES).unwrap();
-            fs::write(log.join("owner"), "").unwrap();
+            directory.log_directory(shard).unwrap();
             directory.checkpoint_directory(shard).unwrap();
         }
         fs::write(directory.path().join(identity::FILE), "").unwrap();
         let mut presence = Presence::open(&directory, shards.into_iter()).unwrap();
+        for shard in shards {
+            let [active, spare] =
+                ["1.wal", "2.wal"].map(|name| directory.log_path(shard).join(name));
+            presence.watch_segment(&active, &File::create(&active).unwrap());
+            fs::write(spare, "").unwrap();
+        }
         for (script, expected) in steps {
             let status = Command::new("sh")
                 .args(["-ec", script])
@@ -332,7 +331,7 @@ mod tests {
         )]);
         check(&[
             ("cp -a log/shard-1/wal copy", ""),
-            ("rm log/shard-1/wal/*.wal", "deleted log/shard-1/wal"),
+            ("rm log/shard-1/wal/1.wal", "deleted log/shard-1/wal"),
             ("cp copy/* log/shard-1/wal", "deleted log/shard-1/wal"),
         ]);
     }

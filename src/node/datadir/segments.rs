@@ -201,7 +201,7 @@ impl Worker {
         }
     }
 
-    /// Responds to one request, and retries while the disk is full or the directory is missing. Returns false if the log is
+    /// Responds to one request, and retries while the disk is full or the files are deleted. Returns false if the log is
     /// gone meanwhile.
     fn prepare(&mut self, sequence: u64, path: PathBuf, requests: &Receiver<Request>) -> bool {
         let mut told = false;
@@ -210,7 +210,7 @@ impl Worker {
                 Ok(segment) => return self.answer(DiskResponse::Ready(segment)),
                 Err(error) if error.is_out_of_space() && self.recycled.free_now() => continue,
                 Err(error) if error.is_out_of_space() => Some(error),
-                Err(_) if super::presence::is_missing() => None,
+                Err(_) if super::presence::check_deleted() => None,
                 Err(error) => {
                     return self.answer(DiskResponse::Failed { sequence, error });
                 }

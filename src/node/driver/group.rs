@@ -280,12 +280,12 @@ impl Group {
     }
 }
 
-/// Stores the file about members, and waits while the disk is full or the directory is missing: the shard acts on it only afterwards.
+/// Stores the file about members, and waits while the disk is full or the files are deleted: the shard acts on it only afterwards.
 fn store_known_members(directory: &Path, known: &KnownMembers) {
     loop {
         match known::store(directory, known) {
             Ok(()) => return,
-            Err(error) if error.is_out_of_space() || presence::is_missing() => {
+            Err(error) if error.is_out_of_space() || presence::check_deleted() => {
                 pause(SPACE_RETRY);
             }
             Err(error) => fatal(error),

@@ -224,10 +224,10 @@ impl Shard {
         // A member that is being rebuilt may lack keys that it has served, and even its users. Probes show no data.
         let is_probe = matches!(request, ReadRequest::Range(_)) && caller == Caller::Member;
         let lacks_state = self.state.keyspace.committed_index() < self.lost_through() && !is_probe;
-        let is_local_login = self.has_deleted_files()
+        let is_local_login = self.checks_passwords_locally()
             && matches!(request, ReadRequest::Auth(AuthQuery::Password(_)));
         let is_linearizable =
-            is_linearizable(&request) && !is_local_login || is_early_watch || lacks_state;
+            (is_linearizable(&request) && !is_local_login) || is_early_watch || lacks_state;
         let key = self.requests.add(origin, deadline, Awaits::Read);
         if is_linearizable {
             let read = QueuedRead {

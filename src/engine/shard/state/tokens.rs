@@ -1,7 +1,7 @@
 //! Simple tokens that this member accepts.
 //!
-//! Logins arrive through the log, so every member learns every token. The time of the last use is this member's own.
-//! Tokens are in no checkpoint and end with the process; their clients log in again.
+//! Logins arrive through the log, so every member learns their tokens; only a member with deleted files keeps its own.
+//! The time of the last use is this member's own. Tokens are in no checkpoint and end with the process; their clients log in again.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

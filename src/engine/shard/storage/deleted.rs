@@ -1,14 +1,15 @@
 //! A running member whose files were deleted. Its syncs still succeed, but no restart would find what they wrote.
 //!
-//! The member keeps running, because its memory may hold the last copy. As a leader it refuses writes, and hands over.
+//! The member keeps running, because its memory may hold the last copy. As a leader it hands over, or else refuses writes
+//! and expires nothing.
 //! As a follower it acknowledges only committed entries, so the writes of its clients need a majority without it. Reads,
-//! renewals and snapshots continue. Logins become local, because a rescue may have no majority.
+//! renewals and snapshots continue. Logins add no entry, because a rescue may have no majority.
 
 use crate::base::Instant;
 use crate::keyspace::auth::Change;
 use crate::shard::Shard;
 use crate::shard::event::{
-    AlarmRequest, AuthResponse, LeaseRequest, Refusal, Response, WriteRequest,
+    AlarmRequest, AuthResponse, LeaseRequest, MembershipRequest, Refusal, Response, WriteRequest,
 };
 
 impl Shard {
@@ -26,12 +27,19 @@ impl Shard {
     /// Returns whether this leader must not evaluate a write, because only deleted files would hold its entry.
     pub(in crate::shard) fn refuses_for_deleted_files(&self, write: &WriteRequest) -> bool {
         self.has_deleted_files()
-            && !matches!(
-                write,
+            && match write {
                 WriteRequest::Alarm(AlarmRequest::List(_))
-                    | WriteRequest::Lease(LeaseRequest::TimeToLive { .. })
-                    | WriteRequest::Auth(Change::Login { .. })
-            )
+                | WriteRequest::Lease(LeaseRequest::TimeToLive { .. }) => false,
+                // The remaining voters commit that alone. It is the way out for a cluster of two.
+                WriteRequest::Membership(MembershipRequest::Remove(id)) => *id != self.raft.id(),
+                _ => true,
+            }
+    }
+
+    /// Returns whether a login reads the password from this member's state, because no other member can confirm it.
+    pub(in crate::shard) fn checks_passwords_locally(&self) -> bool {
+        let leader = self.raft.leader();
+        self.has_deleted_files() && leader.is_none_or(|leader| leader == self.raft.id())
     }
 
     /// Accepts a token at this member alone.

@@ -46,8 +46,11 @@ pub(crate) struct DiskSpace {
 }
 
 impl Storage {
-    /// Refuses a request that the disk has no room for. `added_bytes` is zero for a request that frees space.
+    /// Refuses a request that the disk has no room for, or any if the files are deleted. `added_bytes` is zero for a request that frees space.
     pub(in crate::shard) fn check_room(&self, added_bytes: u64) -> Result<(), Refusal> {
+        if self.deleted_since.is_some() {
+            return Err(Refusal::FilesDeleted);
+        }
         let is_refused = if added_bytes > 0 {
             self.is_full() || !self.has_room_for_entries(added_bytes)
         } else {

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use kontiki_engine::base::MemberId;
+use kontiki_engine::base::{LeaseId, MemberId};
 use kontiki_engine::keyspace::auth::{Change, TokenDigest};
 use kontiki_engine::keyspace::request::DeleteRangeRequest;
-use kontiki_engine::shard::event::{AuthQuery, Caller, Refusal};
+use kontiki_engine::shard::event::{AuthQuery, Caller, LeaseRequest, MembershipRequest, Refusal};
 
 use crate::auth::users;
 use crate::cluster::get;
@@ -18,12 +18,21 @@ fn delete_files(driver: &mut Driver) {
     driver.shard.set_files_deleted(true, driver.now);
 }
 
-/// Goal: a single member refuses puts and deletions without an alarm, and still serves reads.
+/// Goal: a single member refuses puts and deletions without an alarm, expires no lease, and still serves reads.
 #[test]
 fn single_member() {
     let mut driver = crate::fresh();
     driver.call(put("k", "v")).1.expect("a put");
+    let (id, ttl_seconds) = (LeaseId(1), 2);
+    let grant = LeaseRequest::Grant { id, ttl_seconds };
+    driver.call(grant.into()).1.expect("a lease");
     delete_files(&mut driver);
+    for _ in 0..100 {
+        driver.now = driver.now + SECOND / 10;
+        driver.tick();
+        driver.settle();
+    }
+    assert_eq!(driver.shard.keyspace().lease_count(), 1);
     let (range, prev_kv) = (everything(), false);
     for write in [put("k", "w"), DeleteRangeRequest { range, prev_kv }.into()] {
         assert_eq!(driver.call(write).1.err(), Some(Refusal::FilesDeleted));
@@ -73,6 +82,17 @@ fn all_members() {
         assert_eq!(refusal, expected);
         group.call(id, get(false)).expect("a read");
     }
+}
+
+/// Goal: in a cluster of two, the removal of the leader with deleted files leaves a member that accepts writes.
+#[test]
+fn leader_of_two_is_removed() {
+    let mut group = Group::start(2, 1 << 20);
+    let (old, other) = (group.leader(), group.followers()[0]);
+    delete_files(group.member(old));
+    group.ask(other, MembershipRequest::Remove(old).into());
+    group.run(3 * SECOND);
+    group.call(other, put("k", "v")).expect("a put");
 }
 
 /// Goal: a login needs no leader, and a password that was set after its comparison still fails.

@@ -87,7 +87,8 @@ impl Facts {
             // Their usual remedies include restarts.
             for other in &mut found {
                 other.advice =
-                    "Keep this member running, and solve the first problem first.".to_owned();
+                    "Keep this member running, and attend to its missing directory first."
+                        .to_owned();
             }
             let fact = format!("it cannot start again, because {}", absence.fact());
             found.insert(0, finding(fact, absence.remedy()));
