@@ -5,7 +5,9 @@ use std::time::Duration;
 use kontiki_engine::base::{LeaseId, MemberId};
 use kontiki_engine::keyspace::auth::{Change, TokenDigest};
 use kontiki_engine::keyspace::request::DeleteRangeRequest;
-use kontiki_engine::shard::event::{AuthQuery, Caller, LeaseRequest, MembershipRequest, Refusal};
+use kontiki_engine::shard::event::{
+    AuthQuery, Caller, EndReason, LeaseRequest, MembershipRequest, Refusal,
+};
 
 use crate::auth::users;
 use crate::cluster::get;
@@ -90,8 +92,10 @@ fn leader_of_two_is_removed() {
     let mut group = Group::start(2, 1 << 20);
     let (old, other) = (group.leader(), group.followers()[0]);
     delete_files(group.member(old));
+    group.member(old).may_end = true;
     group.ask(other, MembershipRequest::Remove(old).into());
     group.run(3 * SECOND);
+    assert_eq!(group.member(old).ended, Some(EndReason::Removed));
     group.call(other, put("k", "v")).expect("a put");
 }
 
