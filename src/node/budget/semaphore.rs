@@ -66,11 +66,6 @@ impl Semaphore {
         self.taken.get() == 0
     }
 
-    /// Returns whether a task waits.
-    pub(crate) fn is_contended(&self) -> bool {
-        !self.line.borrow().is_empty()
-    }
-
     /// Gives the free units to the first tasks in the line.
     fn grant(&self) {
         let mut line = self.line.borrow_mut();
@@ -129,7 +124,7 @@ mod tests {
             first.shrink_to(4);
             // The large one is not polled before the small one has its units.
             let permits = (first, small.await, large.await);
-            assert_eq!((room.taken.get(), room.is_contended()), (10, false));
+            assert_eq!((room.taken.get(), room.line.borrow().len()), (10, 0));
             drop(permits);
             let whole = room.take(99).await;
             assert_eq!(whole.units, 10);

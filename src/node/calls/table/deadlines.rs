@@ -42,12 +42,7 @@ impl Progress {
 impl<S: Sink> Calls<S> {
     /// Returns whether calls may wait for other calls of this connection.
     pub(crate) fn has_waiting(&self) -> bool {
-        !self.queues.is_unused() || self.has_waiting_readers()
-    }
-
-    fn has_waiting_readers(&self) -> bool {
-        self.waits_for(Share::Listings)
-            || self.page_turns.as_ref().is_some_and(|it| it.is_contended())
+        !self.queues.is_unused()
     }
 
     /// Ends calls after their deadline, those with stalled clients, and streams that lack the leader that they require.
@@ -120,11 +115,8 @@ impl<S: Sink> Calls<S> {
         let (owes_progress, is_in_the_way, reason) = if has_unsent(call) {
             let is_in_the_way = match call.state {
                 _ if call.is_write => false,
-                State::Large(_) => {
-                    stalls.reads_no_page
-                        && (self.edge.has_waiting_readers()
-                            || is_alive && self.has_waiting_readers())
-                }
+                // Reads that wait for a turn of their own connection just keep waiting.
+                State::Large(_) => stalls.reads_no_page && is_needed(Share::Listings),
                 State::Sending(_) => {
                     stalls.reads_nothing
                         && call.held.0 == Share::Listings

@@ -196,7 +196,9 @@ fn stalled_reader_is_cut_off() {
 fn paused_streams_were_reset() {
     const STREAMS: usize = 40;
     // Larger values are shared with the keyspace, and smaller ones are copied.
-    for (connection_count, value_bytes) in [(STREAMS, 1_000), (STREAMS, 10_000), (1, 10_000)] {
+    for (connection_count, value_bytes) in
+        [(STREAMS, 1_000), (STREAMS, 10_000), (1, 1_000), (1, 10_000)]
+    {
         run(async {
             // That of a budget of 702 MiB.
             let (core, keyspace) = start(175 << 20);
