@@ -531,6 +531,17 @@ pub fn in_parallel<M: Send, T: Send>(
     })
 }
 
+/// Runs `work`, which may log in with ssh, for a few hosts at a time. Returns the results in their order.
+pub fn at_all<'h, H: Sync, T: Send>(
+    hosts: &'h [H],
+    work: impl Fn(&'h H) -> T + Sync,
+) -> impl Iterator<Item = T> {
+    /// By default, the sshd of a jump host drops logins beyond ten.
+    const LOGINS_MAX: usize = 8;
+    let batches = hosts.chunks(LOGINS_MAX);
+    batches.flat_map(move |batch| in_parallel(batch, &work))
+}
+
 fn decode<M: Message + Default>(message: Bytes) -> Result<M, ClientError> {
     M::decode(message).map_err(|_| ClientError::Nonsense)
 }

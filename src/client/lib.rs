@@ -35,7 +35,7 @@ pub use kontiki_etcd::api::status::Code;
 
 pub use self::calls::{Request, Response};
 pub use self::channel::{Channel, ChannelSettings, KeepAlive};
-pub use self::cluster::{Client, Fallback, Settings, in_parallel};
+pub use self::cluster::{Client, Fallback, Settings, at_all, in_parallel};
 pub use self::error::{CallError, ClientError};
 pub use self::line::time_left;
 pub use self::migration::Unstarted;

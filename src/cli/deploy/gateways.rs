@@ -4,11 +4,11 @@
 //! except after a restore or recovery, which changes that id. Only [`confirm_loss`] lets them prevent a repair.
 
 use clap::Parser as _;
+use kontiki_client::at_all;
 
 use super::certificates::LOOPBACK_HOSTS;
 use super::error::Error;
 use super::inventory::{Fault, Host, Inventory, check_line, check_name};
-use super::logins::at_all;
 use super::report::{Report, unit_settings};
 use super::steps::Deployment;
 use super::survey::State;
@@ -198,7 +198,7 @@ pub(super) fn statuses<'a>(deployment: &'a Deployment) -> Vec<Status<'a>> {
             reached,
         }
     };
-    at_all(&hosts, |host| status(*host)).collect()
+    at_all(&hosts, |host| status(host)).collect()
 }
 
 /// Returns the hosts that may be changed, and the names of those that have failed.

@@ -11,7 +11,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, PoisonError};
 
-use kontiki_client::in_parallel;
 use tempfile::TempDir;
 
 use super::error::Error;
@@ -34,17 +33,6 @@ const GREETING_BYTES_MAX: u64 = 1 << 20;
 const PARENT_BYTES_MAX: usize = 50;
 /// Hosts with a shared login, which costs a process and two file descriptors. Members come first.
 const SHARED_MAX: usize = 256;
-/// Logins at a time. By default, the sshd of a jump host drops those beyond ten.
-const LOGINS_MAX: usize = 8;
-
-/// Runs `work`, which may log in, for a few hosts at a time. Returns the results in their order.
-pub(super) fn at_all<'h, H: Sync, T: Send>(
-    hosts: &'h [H],
-    work: impl Fn(&'h H) -> T + Sync,
-) -> impl Iterator<Item = T> {
-    let batches = hosts.chunks(LOGINS_MAX);
-    batches.flat_map(move |batch| in_parallel(batch, &work))
-}
 
 pub(super) struct Logins<'a> {
     options: &'a [String],

@@ -1,5 +1,6 @@
 //! The survey of all hosts.
 
+use kontiki_client::at_all;
 use kontiki_client::metrics::Metrics;
 use kontiki_etcd::api::pb::etcdserverpb::StatusResponse;
 use kontiki_etcd::api::pb::kontiki::TimeoutsResponse;
@@ -9,7 +10,6 @@ use kontiki_node::observe::advice::findings::missing_data;
 use super::cluster::Writes;
 use super::error::Error;
 use super::inventory::Host;
-use super::logins::at_all;
 use super::plan::{Facts, Staged};
 use super::report::Report;
 use super::steps::Deployment;

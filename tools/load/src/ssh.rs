@@ -2,28 +2,12 @@
 
 use std::process::Command;
 
-use kontiki_client::in_parallel;
-
 /// Placed after the user's options, because ssh takes the first value of each.
 const OPTIONS: &str = "-T -oBatchMode=yes -oConnectTimeout=15 -oServerAliveInterval=15";
 /// Exit code of ssh for its own errors.
 pub(crate) const EXIT_SSH: i32 = 255;
 /// Begin of a command that is to run as root.
 pub(crate) const AS_ROOT: &str = "exec $([ $(id -u) = 0 ] || echo sudo -n)";
-
-/// Logins at a time. By default, the sshd of a jump host drops those beyond ten.
-const LOGINS_MAX: usize = 8;
-
-/// Runs `log_in` for all hosts, a few at a time, until one fails.
-pub(crate) fn at_all<H: Sync, T: Send>(
-    hosts: &[H],
-    log_in: impl Fn(&H) -> Result<T, String> + Sync,
-) -> Result<Vec<T>, String> {
-    let batches = hosts.chunks(LOGINS_MAX);
-    batches
-        .flat_map(|batch| in_parallel(batch, &log_in))
-        .collect()
-}
 
 /// Returns a command that runs `script` with sh on `host`. `ssh` is a line for a shell, such as `ssh -l admin`.
 pub(crate) fn command(ssh: &str, host: &str, script: &str) -> Command {

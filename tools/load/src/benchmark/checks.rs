@@ -10,10 +10,10 @@ use super::{CALL_TIME_MAX, KEY_BYTES, KEYS, Link, Prepared, THIS_MACHINE, allowa
 use crate::flags::Failure;
 use crate::generators::{GENERATORS_MAX, Generators, Place, Session};
 use crate::report::Unit;
+use crate::run;
 use crate::wire::Method;
 use crate::workload::PREFIX_DEFAULT;
 use crate::workload::messages::delete_prefix;
-use crate::{run, ssh};
 
 /// Connections of each thread to each member.
 const CONNECTIONS: usize = 4;
@@ -128,7 +128,8 @@ impl Prepared<'_> {
             );
             return Ok(());
         };
-        self.found.preflights = ssh::at_all(&site.members, |member| preflight(site, member, 0))?;
+        let preflights = kontiki_client::at_all(&site.members, |member| preflight(site, member, 0));
+        self.found.preflights = preflights.collect::<Result<_, _>>()?;
         // One host at a time, so that the probes do not meet.
         for member in site.members.iter().filter(|_| site.members.len() > 1) {
             match peer_links(site, member) {

@@ -23,7 +23,6 @@ use crate::report::Unit;
 use crate::report::number::{listed, time};
 use crate::result::{Generator, RunResult};
 use crate::run::{RunError, RunSpec, whole_ns};
-use crate::ssh;
 
 /// Limit of generators. Each one's keys have two digits of their own.
 pub(crate) const GENERATORS_MAX: usize = 100;
@@ -51,8 +50,8 @@ struct Progress {
 impl Generators {
     /// Starts a generator at each named place. Fails unless all greet.
     pub(crate) fn start(places: &[(&str, Place<'_>)]) -> Result<Generators, String> {
-        let sessions = ssh::at_all(places, |(name, place)| Session::start(name, *place))?;
-        Ok(Generators(Mutex::new(sessions)))
+        let sessions = kontiki_client::at_all(places, |(name, place)| Session::start(name, *place));
+        Ok(Generators(Mutex::new(sessions.collect::<Result<_, _>>()?)))
     }
 
     /// Returns each generator's name, with its round trip to each address.

@@ -26,7 +26,7 @@ const LATE_PUTS_TIME_MAX: Duration = Duration::from_secs(120);
 #[derive(Clone, Debug, clap::Args)]
 pub struct Restore {
     /// Prefix of the keys that are deleted.
-    #[arg(long, value_parser = own_prefix)]
+    #[arg(long, value_parser = run_prefix)]
     prefix: Option<String>,
     /// Policy of the trials, and the policy before them.
     #[arg(long, num_args = 2, value_parser = policy)]
@@ -38,7 +38,7 @@ pub struct Restore {
 impl Restore {
     /// Returns a guard that deletes the keys of a run at its end.
     pub(crate) fn keys(connect: &ConnectFlags, prefix: &str) -> Result<Guard, Failure> {
-        let flags = format!("--prefix {}", own_prefix(prefix)?);
+        let flags = format!("--prefix {}", run_prefix(prefix)?);
         arm(connect, &flags, format!("the puts below {prefix}"))
     }
 
@@ -97,7 +97,7 @@ fn arm(connect: &ConnectFlags, flags: &str, what: String) -> Result<Guard, Failu
 }
 
 /// Accepts only the prefix of one run, which ends with its random number.
-fn own_prefix(text: &str) -> Result<String, &'static str> {
+fn run_prefix(text: &str) -> Result<String, &'static str> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-/".contains(&byte);
     let number = text
         .strip_prefix(PREFIX_DEFAULT)
