@@ -3,8 +3,8 @@
 //! The load may start as many writes as surely fit. A thread renews that allowance from the members' sizes. It reads
 //! them seldom, so that it does not disturb the measurement.
 
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender, TryRecvError};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -29,11 +29,12 @@ const VERSION_BYTES: u64 = 160;
 /// Bytes of a deletion beside its key.
 const DELETION_BYTES: u64 = 80;
 /// The allowance is renewed after this part of it is used, and after this time, because other clients write too.
-const RENEWAL_DIVISOR: u64 = 4;
+const RENEWAL_DIVISOR: u64 = 8;
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(15);
 /// Time until a member's size includes an acknowledged write. etcd updates it every 100 ms.
 const SIZE_DELAY: Duration = Duration::from_millis(200);
-const CALL_TIME_MAX: Duration = Duration::from_secs(30);
+/// Short, because the load may have to wait for the reading of a hung member.
+const CALL_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Returns an upper bound for the space of one put. Kontiki's allocator rounds up by a quarter, and etcd's pages may be half
 /// empty.
@@ -66,6 +67,7 @@ pub(crate) struct Gauge {
     workload: WorkloadSpec,
     /// Label of the metrics of the keys' shard. Those of the root shard have none.
     shard: Option<String>,
+    has_seen_metrics: AtomicBool,
 }
 
 /// Space of the keys' shard at one member.
@@ -84,6 +86,7 @@ impl Gauge {
             access: access.clone(),
             workload,
             shard: shard.ok().flatten().map(|shard| shard.id.to_string()),
+            has_seen_metrics: AtomicBool::new(false),
         }
     }
 
@@ -102,16 +105,16 @@ impl Gauge {
         Err(Refusal::Full { name, size, quota })
     }
 
-    /// Prefers the metrics, because the status has neither the memory budget nor single shards.
+    /// Uses the status only where there are no metrics, because it has neither the memory budget nor single shards.
     fn space(&self, member: &Reached) -> Option<Space> {
         let page = self.access.metrics(&member.endpoint);
         let page = page.filter(|_| self.survey.relay().is_none());
-        page.and_then(|page| Space::of_metrics(&page, self.shard.as_deref()))
-            .or_else(|| {
-                let status =
-                    (self.access).call(&member.endpoint, Method::Status, &(), CALL_TIME_MAX);
-                Some(Space::of_status(&status.ok()?))
-            })
+        let space = page.and_then(|page| Space::of_metrics(&page, self.shard.as_deref()));
+        if self.has_seen_metrics.fetch_or(space.is_some(), SeqCst) || space.is_some() {
+            return space;
+        }
+        let status = (self.access).call(&member.endpoint, Method::Status, &(), CALL_TIME_MAX);
+        Some(Space::of_status(&status.ok()?))
     }
 }
 
