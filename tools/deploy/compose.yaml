@@ -14,6 +14,8 @@ x-member: &member
   environment:
     ETCD_LISTEN_CLIENT_URLS: http://0.0.0.0:2379
     ETCD_LISTEN_PEER_URLS: http://0.0.0.0:2380
+    # A web page could otherwise reach the published ports under a name of its own.
+    ETCD_HOST_WHITELIST: localhost,127.0.0.1,m1,m2,m3
     ETCD_INITIAL_CLUSTER: m1=http://m1:2380,m2=http://m2:2380,m3=http://m3:2380
   healthcheck:
     test: [CMD, etcdctl, endpoint, health]

@@ -59,7 +59,11 @@ func testCompose(t *testing.T, own image) {
 			c.await(services[name].Healthcheck.Test[1:]...)
 			c.await("etcdctl", "--endpoints=only-in-hosts:2379", "put", fmt.Sprint(name, round), "kept")
 			contains(t, c.await("/usr/bin/kontiki", "ctl", "--endpoints=m2:2379", "get", name+"0"), "kept")
-			contains(t, metrics(t, addresses[name+"."].String()), `backend="epoll`)
+			metricsAs := func(host string) string {
+				return run(t, "curl", "--noproxy", "*", "--header", "Host: "+host, "http://"+addresses[name+"."].String()+":2379/metrics")
+			}
+			contains(t, metricsAs(name), `backend="epoll`)
+			contains(t, metricsAs("rebound.example"), "--host-whitelist")
 		}
 		contains(t, containers["m1"].await("etcdctl", "endpoint", "health", "--cluster"), "m1:2379", "m2:2379", "m3:2379")
 		for _, stop := range stops {
