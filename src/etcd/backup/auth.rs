@@ -12,8 +12,17 @@ use super::export::ExportError;
 use super::import::{ImportError, damaged};
 use super::records::{Field, next_field, put_number, put_text};
 
+/// Buckets that [`import`] reads.
+pub const BUCKETS: [&str; 3] = ["auth", "authRoles", "authUsers"];
+
 /// Turns a name and its record into changes.
 type Parse = fn(String, &[u8]) -> Option<Vec<Change>>;
+
+/// Returns a number that rises with each change of a table. Enabling authentication keeps the table's revision.
+#[must_use]
+pub fn version(table: &AuthTable) -> u64 {
+    table.revision().saturating_mul(2) | u64::from(table.is_enabled())
+}
 
 pub(super) fn export(table: &AuthTable, sink: &mut impl Sink) -> Result<(), ExportError> {
     sink.bucket("auth");

@@ -11,6 +11,12 @@ use super::import::{ImportError, damaged};
 
 pub const BUCKET: &str = "kontikiV2";
 
+/// Returns the key of a row in the bucket. The first row has the number 0.
+#[must_use]
+pub fn row_key(number: u64) -> [u8; 8] {
+    number.to_be_bytes()
+}
+
 /// Number of the rows that a sink has. The first row begins the bucket.
 #[derive(Default)]
 pub(super) struct Rows(u64);
@@ -21,7 +27,7 @@ impl Rows {
             sink.bucket(BUCKET);
         }
         self.0 += 1;
-        put(sink, (self.0 - 1).to_be_bytes(), row)
+        put(sink, row_key(self.0 - 1), row)
     }
 }
 

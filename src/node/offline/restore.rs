@@ -20,6 +20,7 @@ use kontiki_engine::shard::event::Member;
 use kontiki_engine::shard::held::Held;
 use kontiki_engine::shard::replay::Replayed;
 use kontiki_etcd::backup::ReadAt;
+use kontiki_etcd::backup::auth;
 use kontiki_etcd::backup::bbolt;
 use kontiki_etcd::backup::check::check;
 use kontiki_etcd::backup::digest::FileDigest;
@@ -133,12 +134,19 @@ pub fn restore(command: &RestoreCommand) -> Result<String, RestoreError> {
     let mut login = "";
     if let [(state, false)] = &mut states[..]
         && shard.is_some_and(|shard| shard != ShardId::ROOT)
+        && state.auth == AuthTable::default()
     {
         state.auth = lost_users::locked();
         login = "the snapshot lacks the users and roles that protected its keys, so authentication is on, and root has \
                  no password yet: start the members with --root-password-file\n";
     }
-    let states = Vec::from_iter(states.into_iter().map(|(state, _)| state));
+    // The snapshots are of different moments. A later one may have keys that earlier users would leave unprotected.
+    let (mut states, has_root_auth): (Vec<_>, Vec<_>) = states.into_iter().unzip();
+    for (place, has_root_auth) in has_root_auth.into_iter().enumerate() {
+        if has_root_auth && auth::version(&states[place].auth) > auth::version(&states[0].auth) {
+            states[0].auth = std::mem::take(&mut states[place].auth);
+        }
+    }
     let revision = states[0].keyspace.committed_revision();
     let directory =
         DataDirectory::open(&command.data_dir)?.with_wal_dir(command.wal_dir.as_deref())?;

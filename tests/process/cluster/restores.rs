@@ -164,6 +164,42 @@ fn prefix_shard_keeps_its_users() {
         );
         group.kill(0);
     }
+    // A file without the mark of a shard keeps its users too.
+    run(&group, "backup unmarked --data-dir=new").expect("a backup");
+    start_anew(
+        &mut group,
+        "restore unmarked/shard-0.db --shard=1 --data-dir=new",
+    );
+    group.ctl(0, "get p/k --user=root:r").expect("a login");
+}
+
+/// Goal: a backup whose root shard was saved before `auth enable`, and its other shard after it, needs a login.
+#[test]
+fn the_latest_users_of_a_backup_count() {
+    let mut group = Group::prepare("latest", 1, &["--shard-prefixes=p/", "--bcrypt-cost=4"]);
+    group.start_missing();
+    let endpoint = format!("--endpoints={}", group.options[0].client_address());
+    for words in ["user add root:r", "user grant-role root root"] {
+        group.ctl(0, words).expect(words);
+    }
+    run(&group, &format!("backup open {endpoint}")).expect("a backup");
+    for words in ["auth enable", "put p/k secret --user=root:r"] {
+        group.ctl(0, words).expect(words);
+    }
+    run(&group, &format!("backup mixed {endpoint} --user=root:r")).expect("a backup");
+    group.kill(0);
+    let [open, mixed] = ["open", "mixed"].map(|name| group.home().join(name));
+    let [earlier, mut manifest] = [&open, &mixed].map(|backup| {
+        let text = fs::read(backup.join("manifest.json")).expect("a manifest");
+        serde_json::from_slice::<serde_json::Value>(&text).expect("JSON")
+    });
+    manifest["shards"][0] = earlier["shards"][0].clone();
+    fs::write(mixed.join("manifest.json"), manifest.to_string()).expect("written");
+    fs::copy(open.join("shard-0.db"), mixed.join("shard-0.db")).expect("copied");
+    start_anew(&mut group, "restore mixed --data-dir=new");
+    assert_fails(group.ctl(0, "get p/k"), &["user name is empty"]);
+    let read = group.ctl(0, "get p/k --user=root:r");
+    assert_eq!(read.as_deref(), Ok("p/k\nsecret\n"));
 }
 
 /// Goal: a prefix shard's file of a released version has no users. Its keys need a login, for which the operator sets
