@@ -24,23 +24,42 @@ placeholder() {
     done
 }
 
+# has_reached NEW OLD: fails if any shard of OLD has a higher revision, or is unreadable.
+has_reached() {
+    for file in "$2" "$2"/shard-*.db; do
+        [ ! -f "$file" ] || [ "$(revision "$file")" -le "$(revision "$1${file#"$2"}")" ] || return 1
+    done
+}
+
+revision() {
+    kontiki ctl snapshot status "$1" 2>/dev/null | cut -d , -f 2 | tr -d ' '
+}
+
 rm -rf incomplete incomplete.part
 for time in $times; do placeholder "snapshot-$time.db" "backup-$time"; done
 for name in unconfirmed*.db; do [ ! -e "$name" ] || placeholder "$name" "${name%.db}"; done
 # Up to 0.4.0, a backup also succeeds at a member that is cut off. Unlike a health check, this read passes alarms and migrations.
-is_confirmed=true
-kontiki ctl --local member list >/dev/null || is_confirmed=false
+is_confirmed=true has_leader=true
+kontiki ctl --local member list >/dev/null || has_leader=false
 output=$(kontiki backup "$PWD/incomplete" --keep "$2" 2>&1) || is_confirmed=false
-output=$(echo "$output" | sed 's|/incomplete||; s/backup-\([0-9T.]*Z\)/snapshot-\1.db/g; s|/unconfirmed[-0-9a-f]*|&.db|')
+saved=$(dirname incomplete/*/manifest.json)
+$has_leader || [ -e "$saved/revisions" ] || is_confirmed=false
+output=$(echo "$output" | sed 's|/incomplete||; s/backup-\([0-9T.]*Z\)/snapshot-\1.db/g
+    s|/unconfirmed-[0-9T.]*Z|/unconfirmed|; s|/unconfirmed[-0-9a-f]*|&.db|')
 $is_confirmed || echo "$output" >&2
 
 # A failed backup may still have saved the last copy of the data.
-saved=$(dirname incomplete/*/manifest.json)
 [ -e "${saved%.part}/manifest.json" ] || retry "$@"
 data=$saved
 [ -e "$saved/shard-1.db" ] || data=$saved/shard-0.db
 unconfirmed=$(unconfirmed_name "$(cat "$saved/history-id" 2>/dev/null)")
 if ! $is_confirmed; then
+    # The program removes the placeholder only if it has compared the revisions itself.
+    if [ -L "incomplete/${unconfirmed%.db}/shard-0.db" ] && ! has_reached "$data" "$unconfirmed"; then
+        rm -rf incomplete
+        echo "no snapshot was saved: the member reaches no majority, and $PWD/$unconfirmed has a higher revision or is unreadable" >&2
+        retry "$@"
+    fi
     # A rename replaces only a file.
     [ ! -d "$unconfirmed" ] || mv "$unconfirmed" incomplete
     mv -T "$data" "$unconfirmed"

@@ -109,7 +109,8 @@ impl Backup {
             return Err(match kept.map_err(file_error(series))? {
                 (path, true) => unconfirmed(&path, doubt),
                 (path, false) => Failure::error(format!(
-                    "no backup was saved, because {} has higher revisions, and {doubt}",
+                    "no backup was saved, because {} has a higher revision or is unreadable, and {doubt}. To save it all \
+                     the same, omit --keep",
                     path.display()
                 )),
             });
@@ -214,9 +215,7 @@ impl Revisions {
             let file = PacedFile(fs::File::open(&path).map_err(file_error(&path))?);
             let database = open_database(&file).map_err(Failure::error)?;
             if revisions.shards.is_empty() {
-                let users = auth::import(&database).map_err(Failure::error)?;
-                // Enabling authentication keeps the revision of the users.
-                let users = users.revision().saturating_mul(2) + u64::from(users.is_enabled());
+                let users = auth::version(&auth::import(&database).map_err(Failure::error)?);
                 let v2 = v2_index(&database).map_err(Failure::error)?;
                 revisions.root = [users, v2].map(u64::cast_signed);
             }

@@ -4,7 +4,7 @@
 
 use std::fs;
 use std::io;
-use std::num::{NonZeroU64, NonZeroUsize};
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
@@ -17,6 +17,7 @@ use crate::datadir::directory::{rename_durably, replace_file};
 use crate::io::clock;
 
 const NAME_FORMAT: &str = "backup-%Y%m%dT%H%M%S%.3fZ";
+const UNCONFIRMED: &str = "unconfirmed";
 const CLUSTER_FILE: &str = "cluster-id";
 const LINEAGE_FILE: &str = "lineage.json";
 const REVISIONS_FILE: &str = "revisions";
@@ -38,8 +39,7 @@ impl SourceState {
     /// Returns whether `next` may have the same history: it has this cluster id, and no revision has decreased.
     #[must_use]
     pub fn seems_continued_by(&self, next: &SourceState) -> bool {
-        let mut pairs = self.revisions.iter().zip(&next.revisions);
-        self.cluster == next.cluster && pairs.all(|(old, new)| old <= new)
+        self.cluster == next.cluster && has_reached(&next.revisions, &self.revisions)
     }
 }
 
@@ -101,7 +101,15 @@ impl Manifest {
             cluster: cluster.0,
             revisions,
         };
-        let continued = previous.filter(|old| old.source.seems_continued_by(&source));
+        let is_continued = |old: &Lineage| old.source.seems_continued_by(&source);
+        // Otherwise each backup of a member that stays behind would begin a lineage, and none would replace another.
+        let unconfirmed = series.read_dir()?.flatten().filter_map(|entry| {
+            let is_unconfirmed = entry.file_name().to_str()?.starts_with(UNCONFIRMED);
+            Lineage::load(&entry.path()).filter(|old| is_unconfirmed && is_continued(old))
+        });
+        let continued = previous
+            .filter(is_continued)
+            .or_else(|| unconfirmed.max_by_key(|old| sum(&old.source.revisions)));
         let name = newest.file_name().unwrap_or_default().to_string_lossy();
         let first = continued.map_or_else(
             || name.trim_end_matches(".part").to_owned(),
@@ -112,8 +120,8 @@ impl Manifest {
             .map_err(io::Error::other)
     }
 
-    /// Makes the directory `new` the only unconfirmed backup of its history. If the present one has higher revisions,
-    /// removes `new` instead. Returns the path of the unconfirmed backup, and whether it is the new one.
+    /// Makes the directory `new` the only unconfirmed backup of its history. If the present one has any higher
+    /// revision or is unreadable, removes `new` instead. Returns the unconfirmed backup, and whether it is the new one.
     ///
     /// # Errors
     /// A directory cannot be renamed or removed.
@@ -122,10 +130,10 @@ impl Manifest {
         new: &Path,
         measure: Measure<'_>,
     ) -> io::Result<(PathBuf, bool)> {
-        let path = new.with_file_name(unconfirmed_name(self.history));
-        let rank = |backup| revisions_of(backup, measure).as_deref().map(sum);
+        let path = new.with_file_name(self.unconfirmed_name(new)?);
         if path.exists() {
-            if rank(&path) > rank(new) {
+            let pair = revisions_of(&path, measure).zip(revisions_of(new, measure));
+            if !pair.is_some_and(|(old, new)| has_reached(&new, &old)) {
                 return fs::remove_dir_all(new).map(|()| (path, false));
             }
             remove(&path)?;
@@ -163,15 +171,17 @@ impl Manifest {
         }
         complete.sort_by_key(|(_, revisions)| sum(revisions));
         complete.truncate(complete.len().saturating_sub(keep.get() - 1));
-        let name = unconfirmed_name(self.history);
-        if self.history.is_some() && series.join(&name).exists() {
+        if self.history.is_some()
+            && let name = self.unconfirmed_name(newest)?
+            && series.join(&name).exists()
+        {
             let revisions = revisions_of(&series.join(&name), measure);
             complete.extend(revisions.map(|revisions| (name, revisions)));
         }
         let reached = revisions_of(newest, measure).ok_or(io::ErrorKind::InvalidData)?;
         let mut higher = Vec::new();
         for (name, revisions) in complete {
-            if revisions.iter().zip(&reached).all(|(old, new)| old <= new) {
+            if has_reached(&reached, &revisions) {
                 remove(&series.join(name))?;
             } else {
                 higher.push(name);
@@ -179,11 +189,20 @@ impl Manifest {
         }
         Ok([others, higher])
     }
+
+    /// Returns the name of the unconfirmed backup with the history of `backup`.
+    fn unconfirmed_name(&self, backup: &Path) -> io::Result<String> {
+        if let Some(history) = self.history {
+            return Ok(format!("{UNCONFIRMED}-{history:016x}"));
+        }
+        let lineage = Lineage::load(backup).filter(|lineage| is_backup(&lineage.first));
+        let first = lineage.ok_or(io::ErrorKind::InvalidData)?.first;
+        Ok(first.replacen("backup", UNCONFIRMED, 1))
+    }
 }
 
-fn unconfirmed_name(history: Option<NonZeroU64>) -> String {
-    let suffix = history.map(|history| format!("-{history:016x}"));
-    format!("unconfirmed{}", suffix.unwrap_or_default())
+fn has_reached(new: &[i64], old: &[i64]) -> bool {
+    old.iter().zip(new).all(|(old, new)| old <= new)
 }
 
 fn revisions_of(backup: &Path, measure: Measure<'_>) -> Option<Vec<i64>> {
@@ -236,6 +255,8 @@ fn history_of(backup: &Path) -> io::Result<Option<Vec<u8>>> {
 
 #[cfg(test)]
 mod tests {
+    use std::num::NonZeroU64;
+
     use super::*;
 
     const MANIFEST: Manifest = Manifest {
@@ -260,6 +281,31 @@ mod tests {
         let kept = MANIFEST.prune(&save(2023, [9, 6]), two, &|_| None);
         assert_eq!(kept.expect("pruned")[1], ["backup-20200101T000000.000Z"]);
         assert!(higher.exists() && high.exists() && !low.exists());
+    }
+
+    /// Goal: an unconfirmed backup replaces only a readable one of its lineage, and none with any higher revision.
+    #[test]
+    fn replaces_unconfirmed_by_revision() {
+        let root = tempfile::tempdir().expect("a directory");
+        let manifest = Manifest {
+            shards: Vec::new(),
+            history: None,
+        };
+        let keep = |year: u32, cluster, [users, keys]: [i64; 2]| {
+            let (series, cluster) = (root.path(), ClusterId(cluster));
+            let new = series.join(format!("backup-{year}0101T000000.000Z.part"));
+            fs::create_dir(&new).expect("made");
+            Manifest::label(&new, cluster, &[users, keys]).expect("written");
+            Manifest::infer_history(series, &new, cluster, vec![keys]).expect("written");
+            manifest.keep_unconfirmed(&new, &|_| None).expect("kept")
+        };
+        let first = root.path().join("unconfirmed-20200101T000000.000Z");
+        assert_eq!(keep(2020, 1, [5, 5]), (first.clone(), true));
+        assert_eq!(keep(2021, 1, [5, 6]), (first.clone(), true));
+        assert_eq!(keep(2022, 1, [4, 9]), (first.clone(), false));
+        assert_ne!(keep(2023, 2, [9, 9]).0, first);
+        fs::remove_file(first.join(REVISIONS_FILE)).expect("removed");
+        assert_eq!(keep(2024, 1, [9, 9]), (first, false));
     }
 
     /// Goal: the oldest backups and abandoned parts go. The newest backups stay, and so do every other name and

@@ -153,6 +153,37 @@ fn swap_data(source: &mut Group) {
     source.start_missing();
 }
 
+/// Goal: the script keeps an unconfirmed snapshot with a higher revision if its own read fails. That also holds with a
+/// program that compares no revisions.
+#[test]
+fn the_script_replaces_no_higher_snapshot() {
+    let mut source = single("script", &[]);
+    install_program(&source);
+    let job = Job {
+        directory: source.home().join("script"),
+        script: Some(SCRIPT),
+    };
+    swap_data(&mut source);
+    ctl(&source, &["put a 1"]);
+    assert!(job.run(&source, 0));
+    let history = fs::read_to_string(&files(&job.directory, "history-id")[0]).expect("read");
+    let higher = job
+        .directory
+        .join(format!("unconfirmed-{}.db", history.trim()));
+    fs::rename(&files(&job.directory, "Z.db")[0], higher).expect("moved");
+    swap_data(&mut source);
+    let path = source.home().join("kontiki");
+    let text = fs::read_to_string(&path).expect("read");
+    let text = text.replace("\nexec ", "\n[ $2 != --local ] || exit 1\n");
+    let unlabelled = format!("{text}[ $1 != backup ] || rm $2/*/revisions\n");
+    for (text, confirmed) in [(unlabelled, &[][..]), (text, &[0])] {
+        fs::write(&path, text).expect("written");
+        let has_succeeded = job.run(&source, 0);
+        assert_eq!(has_succeeded, !confirmed.is_empty());
+        job.check(confirmed, &[2]);
+    }
+}
+
 /// Goal: the backup of an old directory removes no backup with a later put, a later user or a later v2 key.
 #[test]
 fn stopped_members_replace_no_higher_backup() {
