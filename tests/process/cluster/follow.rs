@@ -388,6 +388,7 @@ fn shards_at_a_time() {
     assert_eq!(states(&copy), before);
     assert!(ctl(&copy, &[&format!("lease timetolive {lease}")]).contains("TTL(5000s)"));
     check_refused(&source, "--to-revision=3", "pass one revision for each");
+    check_refused(&source, "--shard=1 --save=one", "remove the flag");
     restore(&source, "--to-revision=2,5 --save=mixed").expect("a revision for each shard");
 }
 

@@ -88,6 +88,10 @@ impl Catalog {
         // A running follower may have written segments, a head and a snapshot since the listing.
         if is_stale || !catalog.index.snapshots.is_subset(&listed) {
             catalog.names = Catalog::list(archive)?.names;
+            // A segment's check of the users counts only with an index from after it. Later snapshots are not listed.
+            let snapshots = std::mem::take(&mut catalog.index.snapshots);
+            catalog.load_index(archive)?;
+            catalog.index.snapshots = snapshots;
         }
         Ok(catalog)
     }

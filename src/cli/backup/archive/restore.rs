@@ -28,6 +28,8 @@ use crate::terminal::progress;
 
 /// Uncertainty of a point in time above which a restore fails.
 const UNCERTAINTY_MS_MAX: i64 = 2_000;
+/// Lag of the v2 tree behind the keys that no pause between two trees explains.
+const TREE_LAG_MS_MAX: i64 = 60_000;
 const HEADING: &str = "Archive of `kontiki backup --follow`";
 
 #[derive(clap::Args)]
@@ -45,7 +47,7 @@ pub(crate) struct PointFlags {
     /// Save the point as snapshots in this new directory, and create no data directory
     #[arg(long, value_name = "DIRECTORY", conflicts_with_all = ["data_dir", "bump_revision"], help_heading = HEADING)]
     save: Option<PathBuf>,
-    /// Restore a point whose users and roles are unknown, with those of the snapshot before it
+    /// Restore a point whose users and roles are unknown, with those of the snapshot before it, unless the next snapshot turns authentication on
     #[arg(long, help_heading = HEADING)]
     accept_earlier_users: bool,
     /// Only list the revisions and times that can be restored; exit 1 if objects are missing
@@ -163,6 +165,10 @@ impl PointFlags {
 
     /// Returns a line about the result.
     pub(crate) fn run(&self, command: &RestoreCommand) -> Result<String, PointError> {
+        if command.shard.is_some() {
+            let path = command.file.clone();
+            return Err(RestoreError::ShardOfBackup { path }.into());
+        }
         let archive = Archive::new(&command.file, &self.bucket)?;
         let catalog = with_retries(|| Catalog::load(&archive))?;
         if catalog.snapshots().is_empty() {
@@ -298,7 +304,8 @@ impl PointFlags {
         if let Some(doubt) = base.doubt(&self.times(base.replay, &saved))? {
             let has_auth = has_auth(&files[0])?;
             // Later users may have permissions that nobody had at this point, unless all keys were open before.
-            if !has_auth && let Some((taken_ms, mut users)) = base.next_with_auth(directory)? {
+            if !has_auth && let Some((taken_ms, users)) = base.next_with_auth(directory)? {
+                let mut users = vec![users; files.len()];
                 users[0].extend(tree);
                 saved = self.save_shards(base, files, users, directory)?;
                 users_ms = taken_ms;
@@ -333,7 +340,10 @@ impl PointFlags {
         let tree = step.map_or(saved, TreeStep::mark);
         if until_ms > tree.current_ms {
             let current_ms = replay.catalog.tree_until_ms(replay.timeline, tree)?;
-            if tree.index > V2_INDEX_FIRST && self.is_uncertain(current_ms) {
+            let head = replay.catalog.head(replay.timeline, 0);
+            let end_ms = until_ms.min(head.map_or(0, |head| head.current_ms));
+            let is_behind = end_ms > current_ms.saturating_add(TREE_LAG_MS_MAX);
+            if tree.index > V2_INDEX_FIRST && (is_behind || self.is_uncertain(current_ms)) {
                 warn(&format!(
                     "the v2 tree may lack the writes since {}",
                     time_text(current_ms)
@@ -344,7 +354,7 @@ impl PointFlags {
             return Ok(Buckets::new());
         };
         let tree = with_retries(|| replay.archive.read_tree(replay.timeline, step))?;
-        let keys = (0_u64..).map(|number| number.to_be_bytes().to_vec());
+        let keys = (0_u64..).map(|number| v2::row_key(number).to_vec());
         Ok([(v2::BUCKET, keys.zip(tree.rows).collect())].into())
     }
 

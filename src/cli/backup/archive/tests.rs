@@ -198,6 +198,37 @@ fn user_changes() {
     assert_eq!(lacks(&index, 15), Some(change(11, 22)));
 }
 
+/// Goal: a catalog has each change of users that a follower has stored before the last listing.
+#[test]
+fn changes_during_a_load_are_seen() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let archive = Archive {
+        store: Store::Directory(directory.path().to_owned()),
+        updating: Mutex::default(),
+    };
+    let (path, mut index) = (directory.path().join("snapshots.index"), Index::default());
+    index.snapshots.insert((10, 10));
+    archive.write_json(Name::Index, &index).expect("written");
+    let earlier = std::fs::read(&path).expect("read");
+    index.add_user_change(UserChange {
+        timeline: 10,
+        after_ms: 11,
+        seen_ms: 12,
+    });
+    // A pipe holds the first read until the index has changed.
+    std::fs::remove_file(&path).expect("removed");
+    let made = std::process::Command::new("mkfifo").arg(&path).status();
+    assert!(made.expect("it runs").success());
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let mut pipe = File::create(&path).expect("opened");
+            archive.write_json(Name::Index, &index).expect("written");
+            pipe.write_all(&earlier).expect("written");
+        });
+        assert_eq!(Catalog::load(&archive).expect("loaded").index, index);
+    });
+}
+
 /// Replays segments from an empty state. Each is written by a follower that has seen the revisions in its first list.
 fn replay(segments: &[(&[Revision], &[Revision])], goal: Goal) -> Result<Option<i64>> {
     let directory = tempfile::tempdir().expect("a directory");

@@ -12,8 +12,6 @@ use super::state::Buckets;
 use super::{Manifest, Result, UserChange, open_snapshot};
 use crate::changes::time_text;
 
-const BUCKETS: [&str; 3] = ["auth", "authRoles", "authUsers"];
-
 /// Reason why the source may have had other users at a point than the snapshot before it.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Doubt {
@@ -73,17 +71,13 @@ impl Base<'_> {
         Ok(is_unchecked.then_some(Doubt::Unchecked(checked_ms)))
     }
 
-    /// Returns the time of the next usable snapshot and the users in each of its shards, if authentication is on there.
-    pub(super) fn next_with_auth(&self, directory: &Path) -> Result<Option<(i64, Vec<Buckets>)>> {
+    /// Returns the time of the next usable snapshot and its users, if authentication is on there.
+    pub(super) fn next_with_auth(&self, directory: &Path) -> Result<Option<(i64, Buckets)>> {
         for (taken_ms, manifest) in self.later()? {
-            let read = |shard| {
-                let parts = manifest.parts(self.replay.timeline, taken_ms, shard);
-                let file = self.replay.archive.download(&parts, directory)?;
-                Ok((has_auth(&file)?, read_buckets(&file)?))
-            };
-            let shards = manifest.positions().map(|position| read(position.shard));
-            match shards.collect::<Result<(Vec<bool>, Vec<_>)>>() {
-                Ok((has_auth, users)) => return Ok(has_auth[0].then_some((taken_ms, users))),
+            let parts = manifest.parts(self.replay.timeline, taken_ms, 0);
+            let root = self.replay.archive.download(&parts, directory);
+            match root.and_then(|root| Ok((has_auth(&root)?, read_buckets(&root)?))) {
+                Ok((has_auth, users)) => return Ok(has_auth.then_some((taken_ms, users))),
                 Err(error) if error.is_transient() => return Err(error),
                 Err(_) => {}
             }
@@ -109,7 +103,7 @@ pub(super) fn has_auth(file: &PacedFile) -> Result<bool> {
 
 fn read_buckets(file: &PacedFile) -> Result<Buckets> {
     let (snapshot, mut buckets) = (open_snapshot(file)?, Buckets::new());
-    for name in BUCKETS {
+    for name in auth::BUCKETS {
         let rows = buckets.entry(name).or_default();
         snapshot.bucket(name, &mut |key, value| {
             rows.push((key.to_vec(), value.to_vec().into()));

@@ -386,7 +386,8 @@ impl Timeline {
             index: first.v2_index,
             current_ms: starts[0].current_ms,
         };
-        Timeline::new(id, starts, users, tree, 0)
+        let trees = TreeWatch::new(tree, Some(first.v2_index));
+        Timeline::new(id, starts, users, trees, 0)
     }
 
     fn resume(tail: &Tail) -> Timeline {
@@ -398,7 +399,7 @@ impl Timeline {
                 tail.timeline,
                 &tail.positions,
                 users,
-                tail.tree,
+                TreeWatch::new(tail.tree, tail.manifest.v2_index),
                 tail.taken_ms,
             )
         }
@@ -408,7 +409,7 @@ impl Timeline {
         id: i64,
         starts: &[Position],
         users: UserWatch,
-        tree: TreeMark,
+        trees: TreeWatch,
         snapshot_ms: i64,
     ) -> Timeline {
         let lane = |start: &Position| Lane::new(start.clone(), starts.len());
@@ -420,7 +421,7 @@ impl Timeline {
             has_diverged: AtomicBool::new(false),
             lanes: starts.iter().map(lane).collect(),
             users,
-            trees: TreeWatch::new(tree),
+            trees,
             snapshot_ms: AtomicI64::new(snapshot_ms),
             proof: Mutex::new(Proof::None),
             is_verified: AtomicBool::new(false),
@@ -546,7 +547,7 @@ mod tests {
             1,
             &[start],
             UserWatch::new(None, 0, None),
-            TreeMark::default(),
+            TreeWatch::new(TreeMark::default(), None),
             0,
         )
     }

@@ -55,7 +55,11 @@ impl Follower<'_> {
         loop {
             let due_ms = timeline.snapshot_ms.load(SeqCst);
             let due_ms = due_ms.saturating_add(milliseconds(self.flags.snapshot_interval));
-            let is_due = || wall_ms() >= due_ms || lacks_users() && now() >= users_due;
+            let is_due = || {
+                wall_ms() >= due_ms
+                    || timeline.trees.needs_snapshot()
+                    || lacks_users() && now() >= users_due
+            };
             let has_work = || is_over() || self.interrupt.is_raised() || is_due();
             wait(Duration::MAX, self.making_room(None, has_work));
             if self.interrupt.is_raised() && !is_over() {
@@ -204,6 +208,7 @@ impl Follower<'_> {
         self.retry("cannot store a snapshot", is_over, write)?;
         timeline.snapshot_ms.store(taken_ms, SeqCst);
         timeline.users.note_snapshot(manifest.begun_ms());
+        timeline.trees.note_snapshot(manifest.v2_index);
         self.set_proof(timeline, Proof::Intact);
         self.report_if_ready(timeline);
         let positions = Vec::from_iter(manifest.shards.iter().map(|shard| shard.0.clone()));

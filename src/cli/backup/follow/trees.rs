@@ -26,6 +26,10 @@ const LAST_CHECK_TIME_MAX: Duration = Duration::from_secs(2);
 
 pub(super) struct TreeWatch {
     stored: Mutex<TreeMark>,
+    /// Index of the newest snapshot's tree. `None` if its manifest does not have it.
+    saved_index: Mutex<Option<u64>>,
+    /// Whether a member has lacked the call for the tree.
+    lacks_call: AtomicBool,
     /// Time up to which a stopping follower wants the changes.
     wanted_ms: AtomicI64,
     /// Whether a changed tree is on its way into the archive.
@@ -33,9 +37,11 @@ pub(super) struct TreeWatch {
 }
 
 impl TreeWatch {
-    pub(super) fn new(stored: TreeMark) -> TreeWatch {
+    pub(super) fn new(stored: TreeMark, saved_index: Option<u64>) -> TreeWatch {
         TreeWatch {
             stored: Mutex::new(stored),
+            saved_index: Mutex::new(saved_index),
+            lacks_call: AtomicBool::new(false),
             wanted_ms: AtomicI64::new(0),
             is_storing: AtomicBool::new(false),
         }
@@ -43,6 +49,15 @@ impl TreeWatch {
 
     pub(super) fn stored(&self) -> TreeMark {
         *lock(&self.stored)
+    }
+
+    pub(super) fn note_snapshot(&self, index: Option<u64>) {
+        *lock(&self.saved_index) = index;
+    }
+
+    /// Returns whether only a new snapshot can show if the source has v2 keys.
+    pub(super) fn needs_snapshot(&self) -> bool {
+        self.lacks_call.load(SeqCst) && lock(&self.saved_index).is_none()
     }
 
     /// Stores each changed tree until `is_done` returns true.
@@ -64,7 +79,7 @@ impl TreeWatch {
             }
             read_ms = timeline.lanes[0].read_ms();
             let updated = self.update(follower, timeline, &mut source.client, &is_done);
-            self.is_storing.store(false, SeqCst);
+            let has_changed = self.is_storing.swap(false, SeqCst);
             match updated {
                 Ok(size_bytes) => {
                     follower.publish(timeline);
@@ -73,10 +88,17 @@ impl TreeWatch {
                     wait(pause, || is_done() || self.is_wanted());
                 }
                 Err(failure) => {
+                    // The next download of a tree that is too large would fail as well.
+                    let is_lasting = has_changed && !failure.is_transient();
+                    let pause = if is_lasting {
+                        PAUSE_MAX
+                    } else {
+                        RETRY_INTERVAL
+                    };
                     warnings.note(follower.metrics, "cannot read the v2 tree", failure);
                     source.client.fail_over();
                     source.reload();
-                    wait(RETRY_INTERVAL, &is_done);
+                    wait(pause, &is_done);
                 }
             }
         }
@@ -103,7 +125,7 @@ impl TreeWatch {
         is_done: impl Fn() -> bool,
     ) -> Outcome<u64> {
         let (stored, current_ms) = (self.stored(), wall_ms());
-        if read_index(client, stored.index)? == stored.index {
+        if self.read_index(client)? == stored.index {
             lock(&self.stored).current_ms = current_ms;
             return Ok(0);
         }
@@ -143,15 +165,27 @@ impl TreeWatch {
         }
         Ok(sealed.len() as u64)
     }
-}
 
-/// An etcd has no such call, and its snapshots have no v2 tree either.
-fn read_index(client: &mut Client, stored: u64) -> Outcome<u64> {
-    match client.call(&V2TreeRequest { index_only: true }) {
-        Err(error) if error.cause().has_code(Code::Unimplemented) => (stored == V2_INDEX_FIRST)
-            .then_some(stored)
-            .ok_or_else(|| Failure::error("the member is too old to send it: upgrade the source")),
-        response => Ok(response?.index),
+    fn read_index(&self, client: &mut Client) -> Outcome<u64> {
+        match client.call(&V2TreeRequest { index_only: true }) {
+            Err(error) if error.cause().has_code(Code::Unimplemented) => self.assume_index(),
+            response => Ok(response?.index),
+        }
+    }
+
+    /// A source without the call passes while the archive shows no v2 keys. The snapshots of an etcd never have any.
+    fn assume_index(&self) -> Outcome<u64> {
+        self.lacks_call.store(true, SeqCst);
+        let stored = self.stored().index;
+        match lock(&self.saved_index).map(|saved| saved.max(stored)) {
+            Some(V2_INDEX_FIRST) => Ok(V2_INDEX_FIRST),
+            Some(_) => Err(Failure::error(
+                "the member is too old to send it: upgrade the source",
+            )),
+            None => Err(Failure::error(
+                "the member cannot send it, so a new snapshot is due",
+            )),
+        }
     }
 }
 
@@ -182,4 +216,25 @@ fn download(client: &mut Client, is_done: impl Fn() -> bool) -> Outcome<(u64, u6
     }
     let (cluster, index) = origin.ok_or(ClientError::Nonsense)?;
     Ok((cluster, index, tree))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: a source that cannot send its tree passes only while the newest snapshot is known to have no v2 keys.
+    #[test]
+    fn old_sources_need_an_empty_tree() {
+        let stored = TreeMark {
+            index: V2_INDEX_FIRST,
+            current_ms: 0,
+        };
+        let watch = TreeWatch::new(stored, None);
+        assert!(!watch.needs_snapshot());
+        assert!(watch.assume_index().is_err() && watch.needs_snapshot());
+        watch.note_snapshot(Some(V2_INDEX_FIRST));
+        assert!(watch.assume_index().is_ok() && !watch.needs_snapshot());
+        watch.note_snapshot(Some(V2_INDEX_FIRST + 1));
+        assert!(watch.assume_index().is_err());
+    }
 }
