@@ -176,6 +176,10 @@ pub(crate) enum Error {
         "{0} has no checksum at its end, so it is truncated or not a snapshot; use another copy"
     )]
     Truncated(PathBuf),
+    #[error(
+        "{0} has only shard {1} of its cluster; name the directory of a `kontiki backup`, which has all shards. To deploy this shard alone, run `kontiki restore --shard {1}`, and name a `kontiki backup --data-dir` of the result"
+    )]
+    OneShard(PathBuf, u32),
     #[error(transparent)]
     Backup(#[from] Box<RestoreError>),
     #[error(

@@ -112,8 +112,11 @@ impl Backup {
             return Err(Error::NoBackup(path.into()));
         };
         match progress::show_io("checking", || check_backup(path)) {
-            // Its own text names a flag that this command lacks.
+            // Their own texts name flags that this command lacks.
             Err(RestoreError::NoDigest { path }) => return Err(Error::Truncated(path)),
+            Err(RestoreError::OneShard { path, part }) => {
+                return Err(Error::OneShard(path, part.shard.0));
+            }
             checked => checked.map_err(Box::new)?,
         }
         let mut digest = FileDigest::default();

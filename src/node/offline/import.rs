@@ -38,8 +38,8 @@ pub enum ImportError {
     )]
     NoData(PathBuf),
     #[error(
-        "etcd has v2 keys, which cannot be imported, such as {0:?}. Start once without --enable-v2, which imports the v3 \
-         data. Then copy the v2 keys with `kontiki ctl copy-v2`, from an etcd that runs on a copy of its directory"
+        "etcd may have v2 keys, which cannot be imported, such as {0:?}. Start once without --enable-v2, which imports the \
+         v3 data. Then copy the v2 keys with `kontiki ctl copy-v2`, from an etcd that runs on a copy of its directory"
     )]
     V2Keys(String),
     #[error(
