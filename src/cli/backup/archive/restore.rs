@@ -90,6 +90,11 @@ pub(crate) enum PointError {
         time_ms: i64,
     },
     #[error(
+        "the newest timeline {newest} has a lower revision than timeline {higher}, as when an empty cluster has replaced \
+         a lost one: choose one with --timeline. `kontiki restore --list` shows them"
+    )]
+    LowerTimeline { newest: i64, higher: i64 },
+    #[error(
         "the timelines {0} all qualify: choose one with --timeline. `kontiki restore --list` shows them"
     )]
     Ambiguous(String),
@@ -215,6 +220,9 @@ impl PointFlags {
         let mut timelines: BTreeSet<i64> = early.map(|(timeline, _)| timeline).collect();
         timelines.retain(|timeline| self.timeline.is_none_or(|chosen| chosen == *timeline));
         if self.to_revision.is_empty() {
+            if self.to_time.is_none() {
+                check_newest_is_highest(catalog, &timelines)?;
+            }
             let cluster = |timeline: &i64| catalog.head(*timeline, 0).map(|head| head.cluster);
             let is_mixed = BTreeSet::from_iter(timelines.iter().map(cluster)).len() > 1;
             if is_mixed || self.to_time.is_none() && timelines.len() > 1 {
@@ -482,6 +490,24 @@ fn doubt_of_newest(
     let skipped = skipped.filter(|_| manifest.users.is_none());
     head.or(catalog.index_fault())
         .or(skipped.map(|(_, taken_ms)| ArchiveError::Unusable(taken_ms)))
+}
+
+/// Fails if a shard has a higher revision in an earlier timeline than in the newest.
+fn check_newest_is_highest(catalog: &Catalog, timelines: &BTreeSet<i64>) -> Result<(), PointError> {
+    let ends =
+        |timeline| (0..).map_while(move |shard| Some(catalog.head(timeline, shard)?.revision));
+    let Some(&newest) = timelines.last() else {
+        return Ok(());
+    };
+    let is_higher = |timeline: &&i64| {
+        ends(**timeline)
+            .zip(ends(newest))
+            .any(|(old, new)| old > new)
+    };
+    match timelines.iter().rfind(is_higher) {
+        Some(&higher) => Err(PointError::LowerTimeline { newest, higher }),
+        None => Ok(()),
+    }
 }
 
 /// Names the cluster of the newest timeline, and the timelines of other clusters.

@@ -229,6 +229,8 @@ fn timelines_replace_no_higher_one() {
         follower = follower.expect(&format!("saved a snapshot at revision {revision}"));
     }
     assert!(old.exists());
+    let refusal = restore(&source, "--save=lower").expect_err("a lower revision");
+    assert!(refusal.contains("choose one with --timeline"), "{refusal}");
     ctl(&source, &["put b 1"]);
     eventually(|| !old.exists());
 }
