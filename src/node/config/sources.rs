@@ -12,6 +12,8 @@ use super::{ConfigFile, Notice, file, gates, lists};
 
 /// Variables with etcd's prefix that are read elsewhere.
 const OTHER_VARIABLES: &[&str] = &["ETCD_CONFIG_FILE", "ETCD_UNSUPPORTED_ARCH"];
+/// A file overrides all flags, as in etcd. Only this one, which etcd lacks, must not be dropped.
+const ROOT_PASSWORD: &str = "root-password-file";
 
 /// Options that were set, each checked for its kind.
 #[derive(Debug, Default)]
@@ -58,11 +60,18 @@ impl Settings {
                 "Loaded server configuration from a file; all other flags and environment variables are ignored",
                 &[("path", config_file.path)],
             ));
+            let mut variables = environment.iter().filter(|(_, text)| !text.is_empty());
+            let is_password = |flag: &Flag| flag.name == ROOT_PASSWORD;
+            let wants_password = settings.by_flag.contains_key(ROOT_PASSWORD)
+                || variables.any(|(name, _)| flags::find_variable(name).is_some_and(is_password));
             let from_file = file::parse(config_file, report);
             let by_flag = from_file.into_iter();
             settings.by_flag = by_flag
                 .map(|(flag, setting)| (flag.name, setting))
                 .collect();
+            if wants_password && !settings.by_flag.contains_key(ROOT_PASSWORD) {
+                report.errors.push(ConfigError::IgnoredPassword);
+            }
         } else {
             settings.take_environment(environment, report);
         }

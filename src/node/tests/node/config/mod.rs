@@ -587,6 +587,17 @@ fn printed() {
     );
 }
 
+/// Goal: a file does not silently turn off the authentication that a flag or a variable asks for.
+#[test]
+fn file_drops_no_root_password() {
+    let variable = [("KONTIKI_ROOT_PASSWORD_FILE", "p")];
+    for (line, environment) in [("--root-password-file=p", &[][..]), ("", &variable)] {
+        let refusal = read(line, environment, Some("name: a")).expect_err("an open cluster");
+        assert!(refusal.to_string().contains("move it into the file"));
+        read(line, environment, Some("root-password-file: p")).expect("valid");
+    }
+}
+
 /// Goal: `-v` alone prints the version. With a flag, variable or file that configures a member, it is ignored as in etcd.
 #[test]
 fn lone_v_starts_no_member() {
