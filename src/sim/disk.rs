@@ -233,7 +233,9 @@ impl Disk {
     /// Cuts the power: unsynced writes are lost as `tear` says, the note may be lost, and renames may be undone.
     pub fn power_cut(&mut self, tear: Tear, dice: &mut Dice, now: Instant) {
         self.lose_renames(dice);
-        self.note.take_if(|_| dice.below(2) == 0);
+        // The store assumes that one commit is not both damaged and without its note.
+        let is_intact = !self.is_damaged();
+        self.note.take_if(|_| dice.below(2) == 0 && is_intact);
         for write in std::mem::take(&mut self.unsynced) {
             self.tear(&write, tear, dice);
             self.placed.push(Placed {
