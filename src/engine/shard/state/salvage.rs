@@ -317,8 +317,10 @@ impl Salvage {
         if first < index {
             self.applied.0 = Index(index.0 - 1);
             self.revision = self.revision.saturating_add_unsigned(index.0 - first.0);
+            // The first index may be that of a restored checkpoint, which brings a whole state.
             self.lost_since_off = self
                 .lost_since_off
+                .filter(|_| first > Index(1))
                 .map(|lost| lost.saturating_add(index.0 - first.0));
             self.gaps.push(first..=self.applied.0);
         }
@@ -533,6 +535,7 @@ mod tests {
                             role: root(),
                         });
                     }
+                    "first" => salvage.applied.0 = Index(1),
                     "on" => salvage.change_auth(&Change::Enable),
                     "off" => salvage.change_auth(&Change::Disable),
                     "gap" => salvage.skip_to(salvage.index().next().next()),
@@ -548,19 +551,20 @@ mod tests {
             };
             assert_eq!(found, expected);
         }
-        for steps in ["root", "gap gap", "root on gap off", "rows off"] {
+        for steps in ["root", "first gap gap", "root on gap off", "rows off"] {
             check(steps, "off");
         }
         for steps in ["root on gap", "root gap on", "root on end"] {
             check(steps, "on");
         }
         for steps in [
-            "gap gap gap",
-            "root gap",
-            "root on off gap",
+            "gap",
+            "first gap gap gap",
+            "first root gap",
+            "first root on off gap",
             "gap on",
             "rows",
-            "rows off gap",
+            "first rows off gap",
             "rows off on",
             "end",
             "short",
