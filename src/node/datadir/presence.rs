@@ -4,6 +4,7 @@
 //! Runs on a thread of its own, periodically and after each deletion in these directories. Deleted files must never end
 //! the process, whose memory may hold the last copy of the data.
 
+use std::cell::Cell;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsRawFd as _, OwnedFd};
@@ -17,6 +18,7 @@ use kontiki_engine::base::ShardId;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 
+use super::checkpoint::checkpoints_in;
 use super::directory::{DataDirectory, DirectoryError, failed};
 use super::identity;
 use crate::io::background::spawn_background;
@@ -168,9 +170,15 @@ impl Presence {
     }
 
     fn watch_segment(&mut self, path: &Path, file: &File) {
-        let mut logs = self.0.iter_mut();
-        if let Some(log) = logs.find(|log| path.parent() == Some(&log.path)) {
+        let mut all = self.0.iter_mut();
+        let log = all.find(|log| path.parent() == Some(&log.path));
+        if let Some((log, checkpoints)) = log.zip(all.next()) {
             log.content = Content::Log(file.try_clone().ok());
+            if matches!(checkpoints.content, Content::Any) {
+                let has_one =
+                    checkpoints_in(&checkpoints.path).is_ok_and(|found| !found.is_empty());
+                checkpoints.content = Content::Checkpoints(Cell::new(has_one));
+            }
         }
     }
 
@@ -208,6 +216,8 @@ enum Content {
     /// The segment that takes commits, once it is open.
     Log(Option<File>),
     Any,
+    /// At least one, if there has been one since the log was opened. Before that, recovery may set all aside.
+    Checkpoints(Cell<bool>),
 }
 
 struct Watched {
@@ -251,6 +261,10 @@ impl Watched {
             Content::Identity => !identity::exists(&self.path),
             Content::Log(Some(segment)) => segment.metadata().is_ok_and(|found| found.nlink() == 0),
             Content::Log(None) | Content::Any => false,
+            Content::Checkpoints(had_one) => checkpoints_in(&self.path).is_ok_and(|found| {
+                had_one.set(had_one.get() || !found.is_empty());
+                had_one.get() && found.is_empty()
+            }),
         }
     }
 
@@ -263,6 +277,9 @@ impl Watched {
 #[cfg(test)]
 mod tests {
     use std::process::Command;
+
+    use kontiki_engine::base::Index;
+    use kontiki_engine::checkpoint::{CheckpointId, Source};
 
     use super::*;
 
@@ -324,6 +341,16 @@ mod tests {
         check(&[
             ("rm data/identity", "deleted data"),
             ("touch data/identity", ""),
+        ]);
+        let name = CheckpointId::file_name(Index(2), Source::Log);
+        let write = format!("touch data/shard-0/checkpoints/{name}");
+        check(&[
+            (&write, ""),
+            (
+                "rm data/shard-0/checkpoints/*",
+                "deleted data/shard-0/checkpoints",
+            ),
+            (&write, ""),
         ]);
         check(&[(
             "mv data other; rm -r other/shard-1",

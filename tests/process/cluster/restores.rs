@@ -6,7 +6,9 @@ use std::process::Command;
 
 use kontiki_harness::client::block_on;
 
-use crate::cluster::group::{Group, TIME_MAX, client_command, get, put, wait_for, wait_for_text};
+use crate::cluster::group::{
+    Group, TIME_MAX, client_command, eventually, get, put, wait_for, wait_for_text,
+};
 
 /// Puts `k=saved`, saves a snapshot, puts `k=later`, and kills all members. Returns the snapshot.
 fn save_and_go_on(group: &mut Group) -> PathBuf {
@@ -277,6 +279,30 @@ fn salvage_without_users_is_closed() {
 
     let (group, _) = salvage(&["put k open", "put other damaged"], b"damaged");
     assert_eq!(group.ctl(0, "get k").as_deref(), Ok("k\nopen\n"));
+}
+
+/// Goal: a restored member refuses writes once its only checkpoint is deleted. A salvage without that file is closed.
+#[test]
+fn restored_checkpoint_is_deleted() {
+    let mut group = Group::prepare("checkpoint", 1, &[]);
+    let file = save_and_go_on(&mut group);
+    start_anew(
+        &mut group,
+        &format!("restore {} --data-dir=new", file.display()),
+    );
+    group.ctl(0, "put k later").expect("a put");
+    let data = group.options[0].data_dir.clone();
+    for file in fs::read_dir(data.join("shard-0/checkpoints")).expect("a directory") {
+        fs::remove_file(file.expect("a file").path()).expect("removed");
+    }
+    eventually(|| group.ctl(0, "put k later").is_err());
+    group.kill(0);
+    fs::rename(data, group.home().join("old")).expect("renamed");
+    start_anew(
+        &mut group,
+        "recover --salvage=new --bcrypt-cost=4 --data-dir=old",
+    );
+    assert_fails(group.ctl(0, "get k"), &["user name is empty"]);
 }
 
 /// Goal: the commands that read a snapshot verify its digest. A copy of etcd's database has none, and passes.
