@@ -68,7 +68,7 @@ impl Member {
         };
         let (first, last) = (loss.first_lost, loss.last_known);
         let range = if last < first {
-            format!("no entry known to be committed, but possibly entries from index {first} on")
+            format!("any entries from index {first} on, which may have been acknowledged")
         } else {
             format!("everything from index {first} on, at least up to index {last}")
         };
@@ -94,8 +94,9 @@ impl Member {
         let Term(floor) = self.known.vote_floor;
         let _ = writeln!(
             lines,
-            "the member may start again; it votes in terms after {floor} only. Empty the data directories of members with a \
-             longer log before you start them"
+            "the member may start again; it votes in terms after {floor} only. If it loses changes of users, it has the earlier \
+             permissions: check `kontiki ctl auth status`. Start members with a longer log first, because they may hold the \
+             lost entries. If another member becomes the leader without those, replace them"
         );
         Ok(lines)
     }
