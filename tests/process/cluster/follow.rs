@@ -395,11 +395,15 @@ fn shards_at_a_time() {
 /// Goal: a time at which no follower ran is refused, if its point may lack the writes of more than two seconds.
 #[test]
 fn times_of_an_outage_are_refused() {
-    let source = single("outage", &[]);
-    Follower::start(&source, &[])
-        .expect("saved a snapshot")
-        .stop();
+    let (source, v2) = (single("outage", &[]), single("outage-v2", &["--enable-v2"]));
+    put_v2(&v2, "leader", "old");
+    for source in [&source, &v2] {
+        Follower::start(source, &[])
+            .expect("saved a snapshot")
+            .stop();
+    }
     ctl(&source, &["put a 1"]);
+    put_v2(&v2, "leader", "new");
     let seconds = || std::time::UNIX_EPOCH.elapsed().expect("a time").as_secs();
     let time = seconds() + 4;
     eventually(|| seconds() >= time);
@@ -407,6 +411,10 @@ fn times_of_an_outage_are_refused() {
     listed(&source, "revisions 1 to 2,");
     follower.stop();
     check_refused(&source, &format!("--to-time={time}"), "--to-revision 1 ");
+    let follower = Follower::start(&v2, &[]);
+    eventually(|| !files(&archive(&v2), ".tree").is_empty());
+    follower.stop();
+    check_refused(&v2, &format!("--to-time={time}"), "the v2 tree may lack");
 }
 
 /// Goal: a timeline continues although its snapshot has each shard compacted at its last revision, a put or a deletion.

@@ -118,12 +118,12 @@ pub(crate) enum PointError {
         revisions: String,
     },
     #[error(
-        "the follower was behind at that time, so shard {shard} may lack the writes since {}. Pass --timeline {timeline} \
+        "the follower was behind at that time, so {part} may lack the writes since {}. Pass --timeline {timeline} \
          --to-revision {revisions} for that point, or a later revision",
         time_text(*since_ms)
     )]
     Behind {
-        shard: u32,
+        part: String,
         since_ms: i64,
         timeline: i64,
         revisions: String,
@@ -305,9 +305,9 @@ impl PointFlags {
         files: &[PacedFile],
         directory: &Path,
     ) -> Result<(), PointError> {
-        let tree = self.tree(base, &files[0]).map_err(PointError::Replay)?;
+        let (tree, stale_since_ms) = self.tree(base, &files[0]).map_err(PointError::Replay)?;
         let mut saved = self.save_shards(base, files, vec![tree.clone()], directory)?;
-        self.check_point(base, &saved.ends)?;
+        self.check_point(base, &saved.ends, stale_since_ms)?;
         let mut users_ms = base.taken_ms;
         if let Some(doubt) = base.doubt(&self.times(base.replay, &saved))? {
             let has_auth = has_auth(&files[0])?;
@@ -336,8 +336,13 @@ impl PointFlags {
         Ok(())
     }
 
-    /// Returns the bucket of the point's v2 tree, unless the snapshot of the `root` shard has that tree.
-    fn tree(&self, base: &Base<'_>, root: &PacedFile) -> Result<Buckets, ArchiveError> {
+    /// Returns the bucket of the point's v2 tree, unless the snapshot of the `root` shard has that tree. Also
+    /// returns the time since which the tree may lack writes, if that is long before the point.
+    fn tree(
+        &self,
+        base: &Base<'_>,
+        root: &PacedFile,
+    ) -> Result<(Buckets, Option<i64>), ArchiveError> {
         let (replay, until_ms) = (base.replay, self.until_ms(base.replay));
         let saved = TreeMark {
             index: v2_index(&open_snapshot(root)?).map_err(ImportError::from)?,
@@ -346,28 +351,32 @@ impl PointFlags {
         let later = replay.catalog.trees(replay.timeline, saved.index);
         let step = later.take_while(|step| step.seen_ms <= until_ms).last();
         let tree = step.map_or(saved, TreeStep::mark);
+        let mut stale_since_ms = None;
         if until_ms > tree.current_ms {
             let current_ms = replay.catalog.tree_until_ms(replay.timeline, tree)?;
             let head = replay.catalog.head(replay.timeline, 0);
             let end_ms = until_ms.min(head.map_or(0, |head| head.current_ms));
             let is_behind = end_ms > current_ms.saturating_add(TREE_LAG_MS_MAX);
             if tree.index > V2_INDEX_FIRST && (is_behind || self.is_uncertain(current_ms)) {
-                warn(&format!(
-                    "the v2 tree may lack the writes since {}",
-                    time_text(current_ms)
-                ));
+                stale_since_ms = Some(current_ms);
             }
         }
         let Some(step) = step else {
-            return Ok(Buckets::new());
+            return Ok((Buckets::new(), stale_since_ms));
         };
         let tree = with_retries(|| replay.archive.read_tree(replay.timeline, step))?;
         let keys = (0_u64..).map(|number| v2::row_key(number).to_vec());
-        Ok([(v2::BUCKET, keys.zip(tree.rows).collect())].into())
+        let bucket = (v2::BUCKET, keys.zip(tree.rows).collect());
+        Ok(([bucket].into(), stale_since_ms))
     }
 
     /// Fails if a point may lack writes: the newest point, or the one at a time.
-    fn check_point(&self, base: &Base<'_>, ends: &[Position]) -> Result<(), PointError> {
+    fn check_point(
+        &self,
+        base: &Base<'_>,
+        ends: &[Position],
+        tree_since_ms: Option<i64>,
+    ) -> Result<(), PointError> {
         let replay = base.replay;
         if self.goal(0) == Goal::Newest
             && let Some(doubt) = doubt_of_newest(replay, base.taken_ms, base.manifest)
@@ -378,13 +387,20 @@ impl PointFlags {
                 revisions: revisions_text(ends),
             });
         }
-        if let Some(end) = ends.iter().find(|end| self.is_uncertain(end.current_ms)) {
+        let shard = ends.iter().find(|end| self.is_uncertain(end.current_ms));
+        let shard = shard.map(|end| (format!("shard {}", end.shard), end.current_ms));
+        // Revisions name no state of the v2 tree.
+        let tree = tree_since_ms.filter(|_| self.to_revision.is_empty());
+        if let Some((part, since_ms)) = shard.or(tree.map(|ms| ("the v2 tree".to_owned(), ms))) {
             return Err(PointError::Behind {
-                shard: end.shard,
-                since_ms: end.current_ms,
+                part,
+                since_ms,
                 timeline: replay.timeline,
                 revisions: revisions_text(ends),
             });
+        }
+        if let Some(since) = tree_since_ms.map(time_text) {
+            warn(&format!("the v2 tree may lack the writes since {since}"));
         }
         if let Some(fault) = replay.catalog.index_fault() {
             warn(&format!("{fault}, so lost snapshots cannot be detected"));
