@@ -57,7 +57,7 @@ if ! $is_confirmed; then
     # The program removes the placeholder only if it has compared the revisions itself.
     if [ -L "incomplete/${unconfirmed%.db}/shard-0.db" ] && ! has_reached "$data" "$unconfirmed"; then
         rm -rf incomplete
-        echo "no snapshot was saved: the member reaches no majority, and $PWD/$unconfirmed has a higher revision or is unreadable" >&2
+        echo "no snapshot was saved: the member reaches no majority, and $PWD/$unconfirmed has a higher revision or is unreadable: move it away to save one" >&2
         retry "$@"
     fi
     # A rename replaces only a file.

@@ -110,7 +110,7 @@ impl Backup {
                 (path, true) => unconfirmed(&path, doubt),
                 (path, false) => Failure::error(format!(
                     "no backup was saved, because {} has a higher revision or is unreadable, and {doubt}. To save it all \
-                     the same, omit --keep",
+                     the same, move that backup away",
                     path.display()
                 )),
             });
@@ -142,7 +142,13 @@ impl Backup {
             return with_part(directory, |part| {
                 let manifest = save_stopped(data_dir, wal_dir, part)?;
                 let revisions = check(part, &manifest)?;
-                self.label(part, &manifest, cluster_of_stopped(data_dir)?, revisions)?;
+                self.label(
+                    part,
+                    &manifest,
+                    cluster_of_stopped(data_dir)?,
+                    revisions,
+                    true,
+                )?;
                 Ok((manifest, None))
             });
         }
@@ -170,7 +176,7 @@ impl Backup {
                     client.endpoint()
                 ))
             };
-            self.label(part, &manifest, cluster, revisions)?;
+            self.label(part, &manifest, cluster, revisions, doubt.is_none())?;
             Ok((manifest, doubt))
         })
     }
@@ -182,6 +188,7 @@ impl Backup {
         manifest: &Manifest,
         cluster: Option<ClusterId>,
         revisions: Revisions,
+        is_confirmed: bool,
     ) -> Outcome {
         if self.keep.is_none() {
             return Ok(());
@@ -191,8 +198,14 @@ impl Backup {
         if manifest.history.is_some() {
             return Ok(());
         }
-        Manifest::infer_history(&self.directory, part, cluster, revisions.shards)
-            .map_err(file_error(&self.directory))
+        Manifest::infer_history(
+            &self.directory,
+            part,
+            cluster,
+            revisions.shards,
+            is_confirmed,
+        )
+        .map_err(file_error(&self.directory))
     }
 }
 

@@ -93,6 +93,7 @@ impl Manifest {
         newest: &Path,
         cluster: ClusterId,
         revisions: Vec<i64>,
+        is_confirmed: bool,
     ) -> io::Result<()> {
         let names = directories_before(series, newest)?;
         let previous = names.iter().rfind(|name| is_backup(name));
@@ -103,10 +104,12 @@ impl Manifest {
         };
         let is_continued = |old: &Lineage| old.source.seems_continued_by(&source);
         // Otherwise each backup of a member that stays behind would begin a lineage, and none would replace another.
+        // A confirmed one below the previous backup is of a replaced cluster.
         let unconfirmed = series.read_dir()?.flatten().filter_map(|entry| {
             let is_unconfirmed = entry.file_name().to_str()?.starts_with(UNCONFIRMED);
             Lineage::load(&entry.path()).filter(|old| is_unconfirmed && is_continued(old))
         });
+        let unconfirmed = unconfirmed.filter(|_| !is_confirmed);
         let continued = previous
             .filter(is_continued)
             .or_else(|| unconfirmed.max_by_key(|old| sum(&old.source.revisions)));
@@ -296,7 +299,7 @@ mod tests {
             let new = series.join(format!("backup-{year}0101T000000.000Z.part"));
             fs::create_dir(&new).expect("made");
             Manifest::label(&new, cluster, &[users, keys]).expect("written");
-            Manifest::infer_history(series, &new, cluster, vec![keys]).expect("written");
+            Manifest::infer_history(series, &new, cluster, vec![keys], false).expect("written");
             manifest.keep_unconfirmed(&new, &|_| None).expect("kept")
         };
         let first = root.path().join("unconfirmed-20200101T000000.000Z");
@@ -304,6 +307,12 @@ mod tests {
         assert_eq!(keep(2021, 1, [5, 6]), (first.clone(), true));
         assert_eq!(keep(2022, 1, [4, 9]), (first.clone(), false));
         assert_ne!(keep(2023, 2, [9, 9]).0, first);
+        let confirmed = root.path().join("backup-20230202T000000.000Z.part");
+        fs::create_dir(&confirmed).expect("made");
+        Manifest::infer_history(root.path(), &confirmed, ClusterId(1), vec![7], true)
+            .expect("written");
+        let lineage = Lineage::load(&confirmed).expect("a lineage");
+        assert_eq!(lineage.first, "backup-20230202T000000.000Z");
         fs::remove_file(first.join(REVISIONS_FILE)).expect("removed");
         assert_eq!(keep(2024, 1, [9, 9]), (first, false));
     }
