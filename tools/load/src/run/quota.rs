@@ -67,7 +67,8 @@ pub(crate) struct Gauge {
     workload: WorkloadSpec,
     /// Label of the metrics of the keys' shard. Those of the root shard have none.
     shard: Option<String>,
-    has_seen_metrics: AtomicBool,
+    /// For each member that is up, whether it has ever served its metrics.
+    has_metrics: Vec<AtomicBool>,
 }
 
 /// Space of the keys' shard at one member.
@@ -86,14 +87,15 @@ impl Gauge {
             access: access.clone(),
             workload,
             shard: shard.ok().flatten().map(|shard| shard.id.to_string()),
-            has_seen_metrics: AtomicBool::new(false),
+            has_metrics: survey.up.iter().map(|_| false.into()).collect(),
         }
     }
 
     /// Returns the number of writes that fit at every member that responds. Fails unless `writes_min` do.
     pub(crate) fn writes_left(&self, writes_min: u64) -> Result<u64, Refusal> {
-        let read = |member| Some((self.space(member)?, member));
-        let spaces = in_parallel(&self.survey.up, read).into_iter().flatten();
+        let read = |(member, has_metrics)| Some((self.space(member, has_metrics)?, member));
+        let members = self.survey.up.iter().zip(&self.has_metrics);
+        let spaces = in_parallel(members, read).into_iter().flatten();
         let fullest = spaces.min_by_key(|(space, _)| space.writes(&self.workload));
         let (space, member) = fullest.ok_or(Refusal::Unknown)?;
         let writes = space.writes(&self.workload);
@@ -106,11 +108,11 @@ impl Gauge {
     }
 
     /// Uses the status only where there are no metrics, because it has neither the memory budget nor single shards.
-    fn space(&self, member: &Reached) -> Option<Space> {
+    fn space(&self, member: &Reached, has_metrics: &AtomicBool) -> Option<Space> {
         let page = self.access.metrics(&member.endpoint);
         let page = page.filter(|_| self.survey.relay().is_none());
         let space = page.and_then(|page| Space::of_metrics(&page, self.shard.as_deref()));
-        if self.has_seen_metrics.fetch_or(space.is_some(), SeqCst) || space.is_some() {
+        if has_metrics.fetch_or(space.is_some(), SeqCst) || space.is_some() {
             return space;
         }
         let status = (self.access).call(&member.endpoint, Method::Status, &(), CALL_TIME_MAX);
