@@ -414,7 +414,16 @@ fn times_of_an_outage_are_refused() {
     let follower = Follower::start(&v2, &[]);
     eventually(|| !files(&archive(&v2), ".tree").is_empty());
     follower.stop();
-    check_refused(&v2, &format!("--to-time={time}"), "the v2 tree may lack");
+    let refusal = restore(&v2, &format!("--save=late --to-time={time}")).expect_err("an old tree");
+    let advice = refusal
+        .split_once("the v2 tree may lack")
+        .and_then(|it| it.1.split_once("Pass "));
+    let flags = advice
+        .and_then(|it| it.1.split_once(" for that"))
+        .expect(&refusal)
+        .0;
+    let page = restored(&v2, flags).page(0, "/v2/keys/leader");
+    assert!(page.contains(r#""value":"old""#), "{page}");
 }
 
 /// Goal: a timeline continues although its snapshot has each shard compacted at its last revision, a put or a deletion.

@@ -5,6 +5,7 @@ use std::io::{self, BufWriter};
 use std::path::{Path, PathBuf};
 
 use kontiki_engine::base::ShardId;
+use kontiki_engine::keyspace::revision::FIRST_MAIN;
 use kontiki_etcd::backup::import::ImportError;
 use kontiki_etcd::backup::v2;
 use kontiki_node::datadir::checkpoint::PacedFile;
@@ -28,7 +29,7 @@ use crate::terminal::progress;
 
 /// Uncertainty of a point in time above which a restore fails.
 const UNCERTAINTY_MS_MAX: i64 = 2_000;
-/// Lag of the v2 tree behind the keys that no pause between two trees explains.
+/// Lag of the v2 tree behind the keys that no pause between two trees explains, with the usual intervals.
 const TREE_LAG_MS_MAX: i64 = 60_000;
 const HEADING: &str = "Archive of `kontiki backup --follow`";
 
@@ -90,8 +91,8 @@ pub(crate) enum PointError {
         time_ms: i64,
     },
     #[error(
-        "the newest timeline {newest} has a lower revision than timeline {higher}, as when an empty cluster has replaced \
-         a lost one: choose one with --timeline. `kontiki restore --list` shows them"
+        "the newest timeline {newest} has a lower revision than timeline {higher}, so the cluster was restored to an earlier \
+         point, or replaced by an empty one: choose one with --timeline. `kontiki restore --list` shows them"
     )]
     LowerTimeline { newest: i64, higher: i64 },
     #[error(
@@ -119,14 +120,14 @@ pub(crate) enum PointError {
     },
     #[error(
         "the follower was behind at that time, so {part} may lack the writes since {}. Pass --timeline {timeline} \
-         --to-revision {revisions} for that point, or a later revision",
+         {point} for that point, or choose a later one",
         time_text(*since_ms)
     )]
     Behind {
         part: String,
         since_ms: i64,
         timeline: i64,
-        revisions: String,
+        point: String,
     },
     #[error(
         "the users of this point are unknown: {doubt}. Choose another point, or pass --accept-earlier-users for those of \
@@ -392,11 +393,16 @@ impl PointFlags {
         // Revisions name no state of the v2 tree.
         let tree = tree_since_ms.filter(|_| self.to_revision.is_empty());
         if let Some((part, since_ms)) = shard.or(tree.map(|ms| ("the v2 tree".to_owned(), ms))) {
+            // A revision would bring the last tree before the next one, which may be much later than the time.
+            let point = match tree.filter(|_| self.to_time.is_some()) {
+                Some(tree_ms) => format!("--to-time {}", time_text(tree_ms.min(since_ms))),
+                None => format!("--to-revision {}", revisions_text(ends)),
+            };
             return Err(PointError::Behind {
                 part,
                 since_ms,
                 timeline: replay.timeline,
-                revisions: revisions_text(ends),
+                point,
             });
         }
         if let Some(since) = tree_since_ms.map(time_text) {
@@ -508,20 +514,27 @@ fn doubt_of_newest(
         .or(skipped.map(|(_, taken_ms)| ArchiveError::Unusable(taken_ms)))
 }
 
-/// Fails if a shard has a higher revision in an earlier timeline than in the newest.
+/// Fails if a shard or the v2 tree has a higher revision in an earlier timeline than in the newest.
 fn check_newest_is_highest(catalog: &Catalog, timelines: &BTreeSet<i64>) -> Result<(), PointError> {
-    let ends =
-        |timeline| (0..).map_while(move |shard| Some(catalog.head(timeline, shard)?.revision));
+    let end = |timeline, shard| {
+        let stored = catalog.spans(timeline, shard).map(|span| span.last);
+        stored
+            .chain(catalog.head(timeline, shard).map(|head| head.revision))
+            .max()
+    };
+    let tree = |timeline| {
+        let mark = catalog.tree_marks.get(&timeline);
+        mark.map_or(0, |mark| mark.index).max(V2_INDEX_FIRST)
+    };
     let Some(&newest) = timelines.last() else {
         return Ok(());
     };
-    let is_higher = |timeline: &&i64| {
-        ends(**timeline)
-            .zip(ends(newest))
-            .any(|(old, new)| old > new)
+    let is_higher = |old: i64| {
+        let mut ends = (0..).map_while(|shard| Some((end(old, shard)?, end(newest, shard))));
+        tree(old) > tree(newest) || ends.any(|(old, new)| old > new.unwrap_or(FIRST_MAIN))
     };
-    match timelines.iter().rfind(is_higher) {
-        Some(&higher) => Err(PointError::LowerTimeline { newest, higher }),
+    match timelines.iter().copied().rfind(|old| is_higher(*old)) {
+        Some(higher) => Err(PointError::LowerTimeline { newest, higher }),
         None => Ok(()),
     }
 }

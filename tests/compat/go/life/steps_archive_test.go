@@ -94,12 +94,23 @@ func (l *life) followStranger() {
 		l.recordPoint(f, l.strangerState)
 		l.terminate(f.process)
 	}
-	if !l.restoresTo([]string{l.archive.directory}, l.archive.newest()) {
+	if !l.restoresTo(l.archive.newestPoint(), l.archive.newest()) {
 		l.fail("the newest point cannot be restored")
 	}
 }
 
 func (a archive) newest() *model.State { return a.points[len(a.points)-1].state }
+
+// newestPoint returns the arguments that restore the newest point. It needs its timeline if an earlier one went further.
+func (a archive) newestPoint() []string {
+	last := a.points[len(a.points)-1]
+	for _, earlier := range a.points {
+		if earlier.state.Revision > last.state.Revision {
+			return []string{a.directory, "--timeline", last.timeline}
+		}
+	}
+	return []string{a.directory}
+}
 
 func (l *life) startFollower(c cluster) follower {
 	address := l.newAddress()
@@ -206,7 +217,7 @@ func (l *life) restoreDamagedArchive(file string) {
 func (l *life) drawPoint(isNewest bool) (arguments []string, states []*model.State) {
 	a := l.archive
 	if isNewest {
-		return []string{a.directory}, []*model.State{a.newest()}
+		return a.newestPoint(), []*model.State{a.newest()}
 	}
 	p := oneOf(l, a.points...)
 	byTime := []string{a.directory, "--to-time", p.time.UTC().Format("2006-01-02T15:04:05.000Z")}
