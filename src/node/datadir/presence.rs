@@ -1,7 +1,7 @@
 //! The check that the directories of a running member are still at their paths.
 //!
 //! Open files keep working after their deletion or a lazy unmount, so nothing else notices before the next log segment.
-//! Runs on a thread of its own, periodically and after each deletion in these directories. Deleted files must never end
+//! Runs on background threads, periodically and after each deletion in these directories. Deleted files must never end
 //! the process, whose memory may hold the last copy of the data.
 
 use std::cell::Cell;
@@ -15,7 +15,6 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kontiki_engine::base::ShardId;
-use rustix::event::{PollFd, PollFlags, poll};
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 
 use super::checkpoint::checkpoints_in;
@@ -145,9 +144,12 @@ impl Presence {
         // A user may have no inotify instance left.
         let deletions = self.deletions().ok();
         *watched() = self;
+        if let Some(deletions) = deletions {
+            spawn_background("deletions", move || check_after(&deletions))?;
+        }
         let report = move || {
             loop {
-                await_deletion(deletions.as_ref());
+                pause(CHECK_INTERVAL);
                 let worst = check();
                 let found = worst.as_ref().map(|(absence, _)| *absence);
                 match worst {
@@ -184,7 +186,7 @@ impl Presence {
 
     /// Returns a descriptor that is readable after a deletion in one of the directories.
     fn deletions(&self) -> io::Result<OwnedFd> {
-        let events = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
+        let events = inotify::init(CreateFlags::CLOEXEC)?;
         for one in &self.0 {
             inotify::add_watch(&events, &one.path, WatchFlags::DELETE)?;
         }
@@ -199,14 +201,11 @@ impl Presence {
     }
 }
 
-/// Waits for a deletion, at most until the next periodic check.
-fn await_deletion(deletions: Option<&OwnedFd>) {
-    let Some(events) = deletions else {
-        return pause(CHECK_INTERVAL);
-    };
-    let timeout = CHECK_INTERVAL.try_into().expect("a second fits");
-    if poll(&mut [PollFd::new(events, PollFlags::IN)], Some(&timeout)) != Ok(0) {
-        let _ignored = rustix::io::read(events, &mut [0; 4_096]);
+/// Checks after each deletion, so that writes stop before the next periodic check.
+fn check_after(deletions: &OwnedFd) {
+    let await_some = || rustix::io::read(deletions, &mut [0; 4_096]);
+    while rustix::io::retry_on_intr(await_some).is_ok() {
+        check();
     }
 }
 
