@@ -297,10 +297,18 @@ fn two_shards_of_b7585e21() {
     check(&restore(archive, "backup", &flags), 714);
 
     run(&group, "restore archive --verify").expect("no fault");
-    for (name, point, keys) in [
-        ("newest", "", 1_350),
-        ("earlier", " --to-time=2026-12-28T20:34:24Z", 1_032),
-    ] {
+    // That version has stored the v2 tree only in snapshots.
+    let refusal = run(
+        &group,
+        "restore archive --save=late --to-time=2026-12-28T20:34:24Z",
+    );
+    let refusal = refusal.expect_err("an old v2 tree");
+    let advice = refusal.split_once("--to-revision ").expect(&refusal).1;
+    let earlier = format!(
+        " --to-revision={}",
+        advice.split(' ').next().expect("revisions")
+    );
+    for (name, point, keys) in [("newest", "", 1_350), ("earlier", &earlier, 1_032)] {
         // That version has not checked the users.
         let point = format!("{point} --accept-earlier-users");
         check(&restore_point(&group, name, &point, &flags), keys);

@@ -120,14 +120,14 @@ pub(crate) enum PointError {
     },
     #[error(
         "the follower was behind at that time, so {part} may lack the writes since {}. Pass --timeline {timeline} \
-         {point} for that point, or choose a later one",
+         {advice}",
         time_text(*since_ms)
     )]
     Behind {
         part: String,
         since_ms: i64,
         timeline: i64,
-        point: String,
+        advice: String,
     },
     #[error(
         "the users of this point are unknown: {doubt}. Choose another point, or pass --accept-earlier-users for those of \
@@ -394,15 +394,20 @@ impl PointFlags {
         let tree = tree_since_ms.filter(|_| self.to_revision.is_empty());
         if let Some((part, since_ms)) = shard.or(tree.map(|ms| ("the v2 tree".to_owned(), ms))) {
             // A revision would bring the last tree before the next one, which may be much later than the time.
-            let point = match tree.filter(|_| self.to_time.is_some()) {
-                Some(tree_ms) => format!("--to-time {}", time_text(tree_ms.min(since_ms))),
-                None => format!("--to-revision {}", revisions_text(ends)),
+            let revisions = revisions_text(ends);
+            let advice = match tree.filter(|_| self.to_time.is_some()) {
+                Some(tree_ms) => format!(
+                    "--to-time {} for that point, or --to-revision {revisions} for the wanted keys with the v2 tree of \
+                     another time",
+                    time_text(tree_ms.min(since_ms))
+                ),
+                None => format!("--to-revision {revisions} for that point, or choose a later one"),
             };
             return Err(PointError::Behind {
                 part,
                 since_ms,
                 timeline: replay.timeline,
-                point,
+                advice,
             });
         }
         if let Some(since) = tree_since_ms.map(time_text) {
@@ -526,7 +531,8 @@ fn check_newest_is_highest(catalog: &Catalog, timelines: &BTreeSet<i64>) -> Resu
         let mark = catalog.tree_marks.get(&timeline);
         mark.map_or(0, |mark| mark.index).max(V2_INDEX_FIRST)
     };
-    let Some(&newest) = timelines.last() else {
+    // A newest timeline without any end is damaged, and the restore says so.
+    let Some(&newest) = timelines.last().filter(|newest| end(**newest, 0).is_some()) else {
         return Ok(());
     };
     let is_higher = |old: i64| {
