@@ -242,7 +242,8 @@ fn follower_on_an_old_copy() {
     super::damaged_files::copy(&data, &copy);
     group.start_missing();
     group.kill(other);
-    group.ctl(follower, "put k newer").expect("a put");
+    // A follower may respond before the leader has its acknowledgement.
+    group.ctl(leader, "put k newer").expect("a put");
     group.kill(follower);
     super::damaged_files::copy(&copy, &data);
     let server = Server::start(&group.options[follower]).expect("a start");
