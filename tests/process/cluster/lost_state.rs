@@ -351,6 +351,11 @@ fn running_member_notices_lost_files() {
     let mut group = Group::prepare("vanished", 1, &["--shard-prefixes=p/"]);
     group.start_missing();
     let (data, moved) = (group.options[0].data_dir.clone(), group.home().join("m"));
+    // A member exits if its directory is renamed while it prepares a segment.
+    for shard in 0..2 {
+        let next = data.join(format!("shard-{shard}/wal/0000000000000002.wal"));
+        eventually(|| next.exists());
+    }
     wait_for(|| group.ctl(0, "explain"));
     let explain = |reason: &str| {
         let series = format!("kontiki_data_missing{{reason=\"{reason}\"}}");
