@@ -13,7 +13,6 @@ use super::backups::Backups;
 use super::callers::SignedTokens;
 use super::relay::MigrationSource;
 use crate::budget::ClientMemory;
-use crate::config::FlagValues;
 use crate::driver::demand::Demand;
 use crate::driver::leaders::Leaders;
 use crate::driver::milestones::Milestones;
@@ -101,8 +100,10 @@ pub struct EdgeConfig {
     pub signed_tokens: Option<Arc<SignedTokens>>,
     /// `--bcrypt-cost`, 4 to 31.
     pub bcrypt_cost: u32,
-    /// Flags that have no field here.
-    pub flags: FlagValues,
+    /// `--enable-grpc-gateway`.
+    pub serves_json: bool,
+    /// `--enable-v2`.
+    pub serves_v2: bool,
     /// `None` with `--console=false`, and without the gateway.
     pub console: Option<Arc<Console>>,
     /// Counters of all cores.
@@ -145,7 +146,8 @@ impl Default for EdgeConfig {
             prefixes: Prefixes::default(),
             signed_tokens: None,
             bcrypt_cost: 10,
-            flags: FlagValues::default(),
+            serves_json: true,
+            serves_v2: false,
             console: None,
             metrics: Arc::default(),
             audit: None,

@@ -3,33 +3,30 @@
 use super::Cores;
 pub use crate::io::topology::CPU_NUMBER_MAX;
 
-impl Cores {
-    /// Reads `all`, a number of cores, or a list of CPU numbers and ranges such as `0,2-3`.
-    /// A lone number is a count; the list of CPU 2 alone is `2-2`.
-    #[must_use]
-    pub fn parse(text: &str) -> Option<Cores> {
-        if text == "all" {
-            return Some(Cores::All);
-        }
-        if let Some(count) = number(text) {
-            return (count > 0).then_some(Cores::Count(count));
-        }
-        let mut cpus = Vec::new();
-        for part in text.split(',') {
-            let (first, last) = match part.split_once('-') {
-                Some((first, last)) => (number(first)?, number(last)?),
-                None => (number(part)?, number(part)?),
-            };
-            if first > last {
-                return None;
-            }
-            cpus.extend(first..=last);
-            // After each part, so that a long list of wide ranges stays small.
-            cpus.sort_unstable();
-            cpus.dedup();
-        }
-        Some(Cores::List(cpus))
+/// Reads `all`, a number of cores, or a list of CPU numbers and ranges such as `0,2-3`.
+/// A lone number is a count; the list of CPU 2 alone is `2-2`.
+pub(super) fn parse(text: &str) -> Option<Cores> {
+    if text == "all" {
+        return Some(Cores::All);
     }
+    if let Some(count) = number(text) {
+        return (count > 0).then_some(Cores::Count(count));
+    }
+    let mut cpus = Vec::new();
+    for part in text.split(',') {
+        let (first, last) = match part.split_once('-') {
+            Some((first, last)) => (number(first)?, number(last)?),
+            None => (number(part)?, number(part)?),
+        };
+        if first > last {
+            return None;
+        }
+        cpus.extend(first..=last);
+        // After each part, so that a long list of wide ranges stays small.
+        cpus.sort_unstable();
+        cpus.dedup();
+    }
+    Some(Cores::List(cpus))
 }
 
 fn number(text: &str) -> Option<usize> {
@@ -46,7 +43,7 @@ mod tests {
 
     #[track_caller]
     fn check(text: &str, expected: Option<Cores>) {
-        assert_eq!(Cores::parse(text), expected, "{text}");
+        assert_eq!(parse(text), expected, "{text}");
     }
 
     /// Goal: exactly the three documented forms are accepted.

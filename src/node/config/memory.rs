@@ -115,19 +115,17 @@ impl FixedMemory {
     }
 }
 
-impl Cores {
-    /// Reduces `all`, which stands for `available` cores, to those that suit the memory limit. Returns the number in use.
-    pub(crate) fn fit(&mut self, available: usize, limit_bytes: u64) -> usize {
-        let share_bytes = limit_bytes / CORES_SHARE_DIVISOR;
-        let allowed = (share_bytes / CORE_FIXED_BYTES).max(CORES_ALLOWED_MIN) as usize;
-        match self {
-            Cores::Count(count) => *count,
-            Cores::List(cpus) => cpus.len(),
-            Cores::All if available <= allowed => available,
-            Cores::All => {
-                *self = Cores::Count(allowed);
-                allowed
-            }
+/// Reduces `all`, which stands for `available` cores, to those that suit the memory limit. Returns the number in use.
+pub(crate) fn fit_cores(cores: &mut Cores, available: usize, limit_bytes: u64) -> usize {
+    let share_bytes = limit_bytes / CORES_SHARE_DIVISOR;
+    let allowed = (share_bytes / CORE_FIXED_BYTES).max(CORES_ALLOWED_MIN) as usize;
+    match cores {
+        Cores::Count(count) => *count,
+        Cores::List(cpus) => cpus.len(),
+        Cores::All if available <= allowed => available,
+        Cores::All => {
+            *cores = Cores::Count(allowed);
+            allowed
         }
     }
 }
@@ -267,13 +265,13 @@ mod tests {
             (Cores::Count(1), 128, (1, Cores::Count(1))),
             (Cores::List(vec![7, 9]), 128, (2, Cores::List(vec![7, 9]))),
         ] {
-            let count = cores.fit(available, limit);
+            let count = fit_cores(&mut cores, available, limit);
             assert_eq!((count, cores), expected);
             let plan = MemoryPlan::new(limit, FixedMemory::new(count as u64), None);
             assert!(plan.budget_bytes >= 667_000_000, "{plan:?}");
         }
-        assert_eq!(Cores::Count(16).fit(128, limit), 16);
-        assert_eq!(Cores::All.fit(128, 256 * MIB), 2);
-        assert_eq!(Cores::All.fit(128, u64::MAX), 128);
+        assert_eq!(fit_cores(&mut Cores::Count(16), 128, limit), 16);
+        assert_eq!(fit_cores(&mut Cores::All, 128, 256 * MIB), 2);
+        assert_eq!(fit_cores(&mut Cores::All, 128, u64::MAX), 128);
     }
 }

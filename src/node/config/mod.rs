@@ -41,6 +41,7 @@ pub use kontiki_engine::base::url::{ListenUrl, Url, UrlFault};
 use kontiki_engine::base::{ClusterId, MemberId};
 use kontiki_engine::shard::{AutoCompaction, Prefixes};
 pub use lists::tidy_list;
+pub(crate) use memory::fit_cores;
 pub use memory::{FilesInMemory, FixedMemory, MemoryPlan, MemoryShortage, meminfo_bytes};
 use report::Report;
 use sources::Settings;

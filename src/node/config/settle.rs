@@ -23,7 +23,7 @@ use super::founding::{self, InitialMembers};
 use super::report::Report;
 use super::sources::Settings;
 use super::{
-    AllowList, AutoCompaction, ClusterState, Config, Cores, FlagValues, InitialCluster, IoBackend,
+    AllowList, AutoCompaction, ClusterState, Config, FlagValues, InitialCluster, IoBackend,
     Keepalive, Kind, Limits, ListenUrl, LogFormat, LogLevel, LogOutput, LogSettings,
     MembershipSettings, Notice, Placement, RaftSettings, Url, UrlFault, Urls, Value, WalWrite,
     flags, gates,
@@ -555,7 +555,7 @@ impl Checker<'_> {
             checkpoint_payload_bytes: self.at_least("checkpoint-payload-bytes", MIB),
             // The active segment, the one before it, and one on each side.
             checkpoint_log_bytes: self.at_least("checkpoint-log-bytes", 4 * SEGMENT_SIZE_BYTES),
-            cores: self.choose("cores", cores, Cores::parse),
+            cores: self.choose("cores", cores, super::cores::parse),
             prefixes,
             io_backend: self.choose("io-backend", "auto, io_uring, epoll", |word| match word {
                 "auto" => Some(None),

@@ -42,5 +42,6 @@ mod recycled;
 pub mod removed;
 pub mod restored;
 pub mod segments;
+pub mod self_signed;
 pub mod survey;
 pub mod unreadable;

@@ -1,13 +1,11 @@
 //! Content of `/health` and `/metrics` of the gateway itself.
 
-use std::rc::Rc;
-
 use super::roster::Member;
 use super::shared::{Gateway, Upstream};
 use super::supervisor::outage;
 use crate::observe::status_port::{Family, Status, single};
 
-impl Status for Rc<Gateway> {
+impl Status for Gateway {
     const PREFIX: &'static str = "kontiki_gateway_";
 
     fn fault(&self) -> Option<String> {

@@ -8,6 +8,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use futures_lite::io::{AsyncRead, AsyncWrite};
+use futures_rustls::TlsStream;
 use rustix::net::SendFlags;
 
 use super::net::{Accepted, TcpStream};
@@ -179,6 +180,26 @@ impl AsyncWrite for ClientStream {
     fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_unsent(cx, true))?;
         Pin::new(&mut self.tcp).poll_close(cx)
+    }
+}
+
+/// The library keeps the records that its socket has no room for, and sends them only in a write or a flush.
+///
+/// Boxed, because the task of a connection has room for several copies of its stream.
+impl Duplex for Box<TlsStream<ClientStream>> {
+    fn poll_pass_on(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            (_, session) if session.wants_write() => Pin::new(self).poll_flush(cx),
+            (stream, _) => stream.poll_pass_on(cx),
+        }
+    }
+
+    fn leftover_bytes(&self) -> usize {
+        self.get_ref().0.leftover_bytes()
+    }
+
+    fn leave_core(&mut self) {
+        self.get_mut().0.leave_core();
     }
 }
 

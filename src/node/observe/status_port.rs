@@ -4,6 +4,7 @@
 
 use std::fmt::Write as _;
 use std::io;
+use std::ops::Deref;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -39,7 +40,7 @@ pub fn single(value: f64) -> Vec<(String, f64)> {
 }
 
 /// Never returns.
-pub async fn serve(listener: Listener, status: impl Status) {
+pub async fn serve(listener: Listener, status: impl Deref<Target = impl Status> + 'static) {
     // Each connection holds one more reference.
     let status = Rc::new(status);
     let is_loopback = listener.local_addr().ip().to_canonical().is_loopback();
@@ -47,7 +48,7 @@ pub async fn serve(listener: Listener, status: impl Status) {
         if Rc::strong_count(&status) <= CONNECTIONS_MAX {
             let status = Rc::clone(&status);
             let task = async move {
-                let responding = respond(accepted.into_stream(), &*status, is_loopback);
+                let responding = respond(accepted.into_stream(), &**status, is_loopback);
                 // An error concerns only this client.
                 let _ = timeout(REQUEST_TIME_MAX, responding).await;
             };

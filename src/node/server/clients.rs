@@ -1,13 +1,9 @@
 //! Client connections of a member: the first core accepts them, and any core may serve them.
 
-use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
-use futures_lite::AsyncWrite as _;
-use futures_rustls::TlsStream;
 use kontiki_engine::base::CoreId;
 
 use super::ClientListener;
@@ -31,26 +27,6 @@ pub(super) struct Clients {
     /// Mailboxes of all cores, by id.
     pub(super) cores: Vec<Sender<Arrival>>,
     pub(super) handshakes: Handshakes,
-}
-
-/// The library keeps the records that its socket has no room for, and sends them only in a write or a flush.
-///
-/// Boxed, because the task of a connection has room for several copies of its stream.
-impl Duplex for Box<TlsStream<ClientStream>> {
-    fn poll_pass_on(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            (_, session) if session.wants_write() => Pin::new(self).poll_flush(cx),
-            (stream, _) => stream.poll_pass_on(cx),
-        }
-    }
-
-    fn leftover_bytes(&self) -> usize {
-        self.get_ref().0.leftover_bytes()
-    }
-
-    fn leave_core(&mut self) {
-        self.get_mut().0.leave_core();
-    }
 }
 
 impl Clients {

@@ -412,7 +412,7 @@ fn start_peer_tls(config: &Config) -> Result<Option<Arc<Tls>>, TlsError> {
     let Some(settings) = &config.peer_tls else {
         return Ok(None);
     };
-    match Tls::start(settings.clone()) {
+    match tls::start(settings) {
         Err(error) if !settings.is_listening => {
             tracing::warn!("this member cannot connect to peers that use https: {error}");
             Ok(None)
@@ -460,7 +460,7 @@ struct Sockets {
 
 impl Sockets {
     fn open(config: &Config) -> Result<Sockets, ServerError> {
-        let tls = config.client_tls.clone().map(Tls::start).transpose()?;
+        let tls = config.client_tls.as_ref().map(tls::start).transpose()?;
         let mut sockets = Sockets::default();
         let urls = &config.urls;
         let for_clients = if urls.listen_http.is_empty() {

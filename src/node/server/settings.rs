@@ -42,7 +42,7 @@ use crate::tls::{Connector, TlsError};
 /// Bounds the cores of `config` by the memory limit of the process, and returns the budget that they leave.
 pub fn plan_memory(config: &mut Config, limit_bytes: u64) -> MemoryPlan {
     let cores = &mut config.placement.cores;
-    let core_count = cores.fit(placement::available_count(), limit_bytes);
+    let core_count = crate::config::fit_cores(cores, placement::available_count(), limit_bytes);
     let prefix_count = super::prefixes_of(config).texts().len();
     let fixed = FixedMemory::new(core_count as u64).with_prefixes(prefix_count);
     let files = files_in_memory(config);
@@ -172,6 +172,7 @@ pub(super) fn edge_config(
     let core_count = loads.core_count();
     let mut metrics = Metrics::new(core_count, config.has_extensive_metrics, clock::wall());
     metrics.flags = config.flags.published();
+    metrics.commit = crate::commit::known();
     EdgeConfig {
         loads: Arc::new(loads),
         request_size_bytes_max: config.limits.request_size_bytes_max,
@@ -201,7 +202,8 @@ pub(super) fn edge_config(
         demand: Arc::new(Demand::new(core_count, prefixes.shard_count())),
         leaders: Arc::default(),
         milestones: Arc::default(),
-        flags: config.flags.clone(),
+        serves_json: config.flags.is_on("enable-grpc-gateway"),
+        serves_v2: config.flags.is_on("enable-v2"),
         console: (config.flags.is_on("console") && config.flags.is_on("enable-grpc-gateway"))
             .then(|| Arc::new(crate::rpc::Console::new(config.raft.election_timeout))),
         signed_tokens: signed_tokens.map(Arc::new),

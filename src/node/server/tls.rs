@@ -1,13 +1,15 @@
-//! Beginning of TLS connections on the client port, within bounds.
+//! Start of a port's TLS, and the beginning of TLS connections on the client port, within bounds.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use futures_lite::future::{or, yield_now};
 use futures_rustls::TlsStream;
 
+use crate::datadir::self_signed;
 use crate::io::client_stream::ClientStream;
 use crate::io::executor::{note_heavy_work, sleep, timeout};
 use crate::io::net::Accepted;
@@ -16,7 +18,16 @@ use crate::limits::{
     HANDSHAKES_MAX,
 };
 use crate::rpc::Edge;
-use crate::tls::Tls;
+use crate::tls::{Tls, TlsSettings};
+use kontiki_client::tls::TlsError;
+
+/// Starts the TLS of a port. First writes its self-signed certificate, if the port has none that stays valid.
+pub(super) fn start(settings: &TlsSettings) -> Result<Arc<Tls>, TlsError> {
+    if let Some(content) = &settings.self_signed {
+        self_signed::ensure(content, &settings.cert_file, &settings.key_file)?;
+    }
+    Tls::start(settings.clone())
+}
 
 /// Handshakes of one core that are under way.
 pub(super) struct Handshakes {

@@ -5,7 +5,6 @@
 
 mod connector;
 mod handshake;
-mod self_signed;
 mod sides;
 
 use std::collections::BTreeSet;
@@ -28,7 +27,6 @@ use rustls::pki_types::CertificateDer;
 use rustls::{ClientConnection, CommonState, ServerConnection};
 
 pub use self::connector::Connector;
-pub use self::self_signed::SelfSigned;
 use self::sides::Sides;
 use crate::io::clock::pause;
 use crate::io::dns::resolve;
@@ -64,7 +62,7 @@ pub struct TlsSettings {
     pub allowed_common_names: Vec<String>,
     /// Whether the certificate of a member that connects must be one for its host.
     pub checks_hosts: bool,
-    /// Set if the member makes certificate and key itself.
+    /// Set if the member makes certificate and key itself, before [`Tls::start`].
     pub self_signed: Option<SelfSigned>,
     /// Lowest version.
     pub version_min: TlsVersion,
@@ -72,6 +70,13 @@ pub struct TlsSettings {
     pub version_max: TlsVersion,
     /// Ciphers for version 1.2, by the names of Go; empty for all.
     pub cipher_suites: Vec<String>,
+}
+
+/// Content of a certificate that the program makes itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SelfSigned {
+    pub hosts: Vec<String>,
+    pub years: u32,
 }
 
 /// TLS with the present files, for all cores.
@@ -95,9 +100,6 @@ impl Tls {
     /// # Errors
     /// [`TlsError`].
     pub fn start(settings: TlsSettings) -> Result<Arc<Tls>, TlsError> {
-        if let Some(self_signed) = &settings.self_signed {
-            self_signed.ensure(&settings.cert_file, &settings.key_file)?;
-        }
         let loaded = versions(&settings);
         let provider = Arc::new(provider(&settings.cipher_suites)?);
         let sides = Sides::load(&settings, &provider, sides::identities(&settings)?)?;

@@ -107,12 +107,11 @@ impl Pages {
             )
         };
         if self.is_for_v2(verb, path) {
-            let has_body =
-                self.edge.config.flags.is_on("enable-v2") && matches!(verb, "PUT" | "POST");
+            let has_body = self.edge.config.serves_v2 && matches!(verb, "PUT" | "POST");
             return has_body.then(new);
         }
-        let is_offered = self.edge.config.flags.is_on("enable-grpc-gateway")
-            && matches!(self.offer, Offer::Everything | Offer::Http);
+        let is_offered =
+            self.edge.config.serves_json && matches!(self.offer, Offer::Everything | Offer::Http);
         (is_offered && verb != "OPTIONS" && json::method_path(path).is_some()).then(new)
     }
 
@@ -137,7 +136,7 @@ impl Pages {
         }
         let is_for_v2 = self.is_for_v2(request.verb, request.path);
         let mut reply = match body {
-            _ if is_for_v2 && !config.flags.is_on("enable-v2") => v2::disabled().into(),
+            _ if is_for_v2 && !config.serves_v2 => v2::disabled().into(),
             // Boxed, so that other requests do not carry its state.
             body if is_for_v2 => {
                 Box::pin(v2::answer(

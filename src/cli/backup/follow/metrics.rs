@@ -76,7 +76,7 @@ impl Metrics {
             let listener = TcpListener::bind(address)
                 .and_then(Listener::try_from)
                 .map_err(|error| Failure::error(format!("cannot listen on {address}: {error}")))?;
-            let pages = Pages(Arc::clone(&metrics));
+            let pages = Arc::clone(&metrics);
             std::thread::spawn(move || {
                 let serving = status_port::serve(listener, pages);
                 if let Err(error) = executor::run_on(Backend::Epoll, serving) {
@@ -112,18 +112,16 @@ impl Metrics {
     }
 }
 
-struct Pages(Arc<Metrics>);
-
-impl Status for Pages {
+impl Status for Metrics {
     const PREFIX: &'static str = "kontiki_backup_";
 
     fn fault(&self) -> Option<String> {
-        let held = lock(&self.0.held).clone();
-        let fault = if self.0.has_alarm.load(Relaxed) {
+        let held = lock(&self.held).clone();
+        let fault = if self.has_alarm.load(Relaxed) {
             "the source has a CORRUPT alarm".to_owned()
         } else if !held.is_restorable {
             "the newest point is not known to be restorable".to_owned()
-        } else if held.lag_ms() > self.0.lag_ms_max {
+        } else if held.lag_ms() > self.lag_ms_max {
             format!("the archive is {} s behind", held.lag_ms() / 1_000)
         } else {
             return None;
@@ -132,8 +130,8 @@ impl Status for Pages {
     }
 
     fn metrics(&self) -> Vec<Family> {
-        let held = lock(&self.0.held).clone();
-        let is_restorable = held.is_restorable && !self.0.has_alarm.load(Relaxed);
+        let held = lock(&self.held).clone();
+        let is_restorable = held.is_restorable && !self.has_alarm.load(Relaxed);
         let revision = |(id, &revision)| (format!("{{shard=\"{id}\"}}"), revision as f64);
         vec![
             (
@@ -159,12 +157,12 @@ impl Status for Pages {
             (
                 "timelines_total",
                 "Timelines that this process has started.",
-                single(self.0.timeline_count.load(Relaxed) as f64),
+                single(self.timeline_count.load(Relaxed) as f64),
             ),
             (
                 "errors_total",
                 "Failed attempts to read the source or to write or check the archive.",
-                single(self.0.error_count.load(Relaxed) as f64),
+                single(self.error_count.load(Relaxed) as f64),
             ),
         ]
     }

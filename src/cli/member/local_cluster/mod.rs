@@ -15,6 +15,7 @@ use kontiki_client::metrics::Metrics;
 use kontiki_node::config::{ClientAccess, ConfigError, Invocation, Url};
 use kontiki_node::datadir::directory::permission;
 use kontiki_node::datadir::private;
+use kontiki_node::datadir::self_signed;
 use kontiki_node::io::clock::{Clock, pause};
 use kontiki_node::io::net::{self, ListenError, Sharing};
 use kontiki_node::io::placement::{self, CoreRequest, PlacementError};
@@ -81,7 +82,7 @@ pub fn run(cluster: &LocalCluster) -> Result<(), LocalClusterError> {
     if shape.has_tls {
         let (cert, key) = cluster.key_pair();
         let hosts = vec!["127.0.0.1".into(), "localhost".into()];
-        SelfSigned { hosts, years: 10 }.ensure(&cert, &key)?;
+        self_signed::ensure(&SelfSigned { hosts, years: 10 }, &cert, &key)?;
         access.files.ca_file = Some(cert.clone());
         access.files.own = Some((cert, key));
     }

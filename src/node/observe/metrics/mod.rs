@@ -58,6 +58,8 @@ pub struct Metrics {
     pub(super) recent: Recent,
     /// Flags with their values and defaults, without secrets.
     pub(crate) flags: Vec<(&'static str, [String; 2])>,
+    /// Commit that the program was built from.
+    pub commit: Option<&'static str>,
 }
 
 /// Type, name, help and value of a series.
@@ -77,6 +79,7 @@ impl Metrics {
             started,
             recent: Recent::default(),
             flags: Vec::new(),
+            commit: None,
         }
     }
 
@@ -151,7 +154,7 @@ impl Metrics {
                 1.0,
             );
         }
-        if let Some(commit) = crate::commit::known() {
+        if let Some(commit) = self.commit {
             sheet.add_text("kontiki_source_commit", "commit", commit);
         }
         sheet.encode()
