@@ -10,17 +10,17 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kontiki::base::limits::{KIB, MIB, PAGE_SIZE_BYTES};
-use kontiki::base::{ClusterId, Incarnation, Index, MemberId, ShardId, Term};
-use kontiki::runtime::active::LogBytes;
-use kontiki::runtime::clock::Clock;
-use kontiki::runtime::disk::log::{LogDone, LogJob, LogWriter, WriteMode};
-use kontiki::runtime::disk::segments::{DiskResponse, DiskSettings, DiskThread};
-use kontiki::runtime::disk::{identity, segments};
-use kontiki::runtime::mmap::MappedSegment;
-use kontiki::runtime::placement::{CoreRequest, choose, start};
-use kontiki::runtime::{executor, mailbox, preflight};
-use kontiki::wal::{Appender, CommitStep, Geometry, LogIdentity, PreparedSegment};
+use kontiki_client::clock::Clock;
+use kontiki_datadir::log::{LogDone, LogJob, LogWriter, WriteMode};
+use kontiki_datadir::segments::{DiskResponse, DiskSettings, DiskThread};
+use kontiki_datadir::{identity, segments};
+use kontiki_engine::base::limits::{KIB, MIB, PAGE_SIZE_BYTES};
+use kontiki_engine::base::{ClusterId, Incarnation, Index, MemberId, ShardId, Term};
+use kontiki_engine::wal::{Appender, CommitStep, Geometry, LogIdentity, PreparedSegment};
+use kontiki_replica::driver::active::LogBytes;
+use kontiki_runtime::io::mmap::MappedSegment;
+use kontiki_runtime::io::placement::{CoreRequest, choose, start};
+use kontiki_runtime::io::{executor, mailbox, preflight};
 
 const MODES: [WriteMode; 3] = WriteMode::ALL;
 /// Size of a record's archive; with its header the record has about 300 bytes.

@@ -18,7 +18,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Asks for huge pages. A put meets keys at random, so it mostly waits for memory, and on a virtual machine a TLB miss
 /// doubles that wait. This saves 6 to 9 % of the CPU per put, for about 20 MiB of resident memory. A member gets them
-/// only once its heap is large (`src/node/io/heap.rs`).
+/// only once its heap is large (`src/runtime/io/heap.rs`).
 ///
 /// Also lets an allocation of any size reuse freed pages. By default a run of them serves only requests above a 64th of its
 /// size. So after a large compaction, new values would take new pages while the freed ones are still resident.

@@ -7,12 +7,12 @@ use std::hint::black_box;
 use std::sync::{LockResult, Mutex, MutexGuard};
 
 use bytes::Bytes;
-use kontiki::keyspace::Keyspace;
-use kontiki::keyspace::apply::ApplyJob;
-use kontiki::keyspace::effects::Effect;
-use kontiki::keyspace::relocate::Relocation;
-use kontiki::keyspace::steps::Steps;
-use kontiki::runtime::heap;
+use kontiki_engine::keyspace::Keyspace;
+use kontiki_engine::keyspace::apply::ApplyJob;
+use kontiki_engine::keyspace::effects::Effect;
+use kontiki_engine::keyspace::relocate::Relocation;
+use kontiki_engine::keyspace::steps::Steps;
+use kontiki_runtime::io::heap;
 use rkyv::rancor::Error;
 use tikv_jemalloc_ctl::{Access as _, AsName as _};
 

@@ -41,20 +41,32 @@ const LEVELS: &[(&str, &[&[&str]])] = &[
         "node",
         &[
             &["commit", "limits"],
-            &["io"],
-            &["budget", "datadir"],
-            &["driver", "tls", "wire"],
-            &["config", "observe", "transport"],
-            &["calls", "logging", "offline"],
-            &["web"],
-            &["gateway", "rpc"],
+            &["config"],
+            &["logging", "offline"],
             &["server"],
+        ],
+    ),
+    ("replica", &[&["limits"], &["driver"], &["transport"]]),
+    (
+        "runtime",
+        &[&["limits", "origin"], &["io"], &["status_port", "tls"]],
+    ),
+    (
+        "serve",
+        &[
+            &["limits"],
+            &["budget"],
+            &["wire"],
+            &["observe"],
+            &["calls"],
+            &["web"],
+            &["rpc"],
         ],
     ),
 ];
 
 /// Crates that are functions of their arguments.
-const PURE: &[&str] = &["engine", "etcd", "http2", "keys", "sim", "stalls"];
+const PURE: &[&str] = &["engine", "etcd", "http2", "signing", "sim", "stalls"];
 
 /// Parts of the standard library and of the language that the pure crates never use.
 const IMPURE: &[&str] = &[
@@ -76,9 +88,9 @@ const IMPURE: &[&str] = &[
 /// Dependencies that only some places of their crate may name.
 const OWNERS: &[(&str, &str, &[&str])] = &[
     ("engine", "fastrand", &["base/"]),
-    ("node", "glommio", &["io/scheduler.rs"]),
+    ("runtime", "glommio", &["io/scheduler.rs"]),
     (
-        "node",
+        "runtime",
         "io_uring",
         &[
             "io/reactor/ring.rs",
@@ -86,8 +98,8 @@ const OWNERS: &[(&str, &str, &[&str])] = &[
             "io/backend.rs",
         ],
     ),
-    ("node", "hyper", &["rpc/"]),
-    ("node", "kontiki_http2", &["rpc/", "wire/", "calls/relay/"]),
+    ("serve", "hyper", &["rpc/"]),
+    ("serve", "kontiki_http2", &["rpc/", "wire/", "calls/relay/"]),
 ];
 
 /// Returns the violations in `source`, the file at `path` below `src`.
@@ -214,7 +226,7 @@ fn each_rule_can_fail() {
     check("cli/backup/follow/mod.rs", "use super::archive;", &[]);
     check("engine/new.rs", "", &["new has no level"]);
     check(
-        "node/calls/edge.rs",
+        "serve/calls/edge.rs",
         "use crate::web::pages::Pages;",
         &["crate::web"],
     );
@@ -222,7 +234,7 @@ fn each_rule_can_fail() {
     check("sim/lib.rs", "async fn f() {}", &["async"]);
     check("http2/lib.rs", "use std::{fs, io};", &["std::{"]);
     check("engine/raft/vote.rs", "fastrand::u64(..)", &["fastrand::"]);
-    check("node/server/mod.rs", "use glommio::Task;", &["glommio::"]);
+    check("runtime/tls/mod.rs", "use glommio::Task;", &["glommio::"]);
     check("engine/shard/mod.rs", "use crate::raft::Raft;", &[]);
     check(
         "engine/wal/mod.rs",
@@ -234,5 +246,5 @@ fn each_rule_can_fail() {
         "#[cfg(test)]\nmod tests { use std::fs; }",
         &[],
     );
-    check("node/rpc/http1.rs", "use hyper::server;", &[]);
+    check("serve/rpc/http1.rs", "use hyper::server;", &[]);
 }

@@ -5,8 +5,8 @@
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
+use kontiki_datadir::identity;
 use kontiki_node::config::Config;
-use kontiki_node::datadir::identity;
 
 /// Name under which the program was started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

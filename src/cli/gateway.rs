@@ -8,14 +8,15 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
+use kontiki_client::dial::dns::look_up_srv;
+use kontiki_client::dial::hosts;
 use kontiki_client::flags::listed;
 use kontiki_client::tls::ClientFiles;
 use kontiki_engine::base::url::Url;
+use kontiki_gateway::{ADDRESSES_MAX, Settings};
 use kontiki_node::config::{EXIT_USAGE, LogFormat, LogLevel, LogOutput, LogSettings};
-use kontiki_node::gateway::{self, ADDRESSES_MAX, Settings};
-use kontiki_node::io::dns::look_up_srv;
-use kontiki_node::io::{heap, hosts};
 use kontiki_node::logging;
+use kontiki_runtime::io::heap;
 
 use crate::connect::flags::duration;
 use crate::terminal::output::{exit, fail, finish};
@@ -96,7 +97,7 @@ impl Gateway {
         };
         flags
             .settings(listed)
-            .map_or_else(fail, |settings| finish(gateway::run(settings)))
+            .map_or_else(fail, |settings| finish(kontiki_gateway::run(settings)))
     }
 }
 

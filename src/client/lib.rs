@@ -5,6 +5,7 @@
 //! thread, so no core may make them.
 
 pub mod addresses;
+pub mod advice;
 pub mod clock;
 pub mod dial;
 pub mod flags;

@@ -28,7 +28,7 @@ use tracing_subscriber::layer::{Context, SubscriberExt as _};
 use tracing_subscriber::registry::LookupSpan;
 
 use crate::config::{LogFormat, LogLevel, LogOutput, LogSettings, Notice};
-use crate::io::fatal::FATAL_TARGET;
+use kontiki_runtime::io::fatal::FATAL_TARGET;
 
 /// Longest wait for the queued lines at an exit.
 const FINISH_TIME_MAX: Duration = Duration::from_millis(1_500);

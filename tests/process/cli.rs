@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response};
-use kontiki::config::flags::{FLAGS, Group, Support};
+use kontiki_node::config::flags::{FLAGS, Group, Support};
 
 /// Runs the program in an empty directory. The checkout may hold the data directory of `cargo run`.
 fn kontiki(arguments: &[&str]) -> Output {

@@ -6,6 +6,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use kontiki_client::{Client, ClientError, Request as _, TICK, now};
+use kontiki_datadir::checkpoint::PacedFile;
+use kontiki_datadir::private;
 use kontiki_engine::keyspace::v2::Item;
 use kontiki_etcd::api::maintenance::{SnapshotRequest, SnapshotResponse};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
@@ -14,9 +16,7 @@ use kontiki_etcd::api::status::Code;
 use kontiki_etcd::backup::bbolt::{self, FileError};
 use kontiki_etcd::backup::digest::FileDigest;
 use kontiki_etcd::backup::v2;
-use kontiki_node::datadir::checkpoint::PacedFile;
-use kontiki_node::datadir::private;
-use kontiki_node::io::random::random_u64;
+use kontiki_runtime::io::random::random_u64;
 
 use crate::terminal::failure::{Failure, Outcome};
 

@@ -2,7 +2,7 @@
 
 use kontiki_client::{Client, in_parallel, now};
 use kontiki_etcd::api::pb::etcdserverpb::MemberListRequest;
-use kontiki_node::io::stalls::micros;
+use kontiki_runtime::io::stalls::micros;
 use kontiki_stalls::{Id, Recording, Timeline};
 
 /// Recordings on the clock of this process.

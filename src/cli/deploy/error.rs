@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 
 use kontiki_client::ClientError;
-use kontiki_node::datadir::directory::{DirectoryError, permission};
-use kontiki_node::datadir::presence::Absence;
-use kontiki_node::observe::advice::findings::Finding;
+use kontiki_client::advice::absence::Absence;
+use kontiki_client::advice::findings::Finding;
+use kontiki_client::permission;
+use kontiki_datadir::directory::DirectoryError;
 use kontiki_node::server::{RestoreError, SettingFileError};
 
 use super::authority::Flaw;

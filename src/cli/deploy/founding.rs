@@ -5,7 +5,7 @@
 use std::fs::{self, File};
 use std::path::Path;
 
-use kontiki_node::datadir::directory::exists;
+use kontiki_datadir::directory::exists;
 
 use super::authority::store;
 use super::error::Error;

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use aws_lc_rs::rand::{SystemRandom, generate};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
-use kontiki_node::datadir::directory::{exists, files_in};
+use kontiki_datadir::directory::{exists, files_in};
 
 use super::authority::store;
 use super::certificates::Certificates;

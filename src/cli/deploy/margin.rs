@@ -4,11 +4,11 @@
 
 use std::time::Duration;
 
+use kontiki_client::advice::findings::{Finding, missing_data};
+use kontiki_client::advice::survival::{Gateway, Survival, View};
 use kontiki_client::metrics::Metrics;
 use kontiki_client::{Retry, in_parallel, now};
 use kontiki_etcd::api::pb::etcdserverpb::Member;
-use kontiki_node::observe::advice::findings::{Finding, missing_data};
-use kontiki_node::observe::advice::survival::{Gateway, Survival, View};
 
 use super::cluster::{Cluster, member_at};
 use super::error::Error;

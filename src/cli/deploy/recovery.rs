@@ -10,8 +10,8 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
+use kontiki_client::clock;
 use kontiki_etcd::backup::digest::FileDigest;
-use kontiki_node::io::clock;
 use kontiki_node::server::{RestoreError, check_backup};
 
 use super::error::Error;

@@ -6,8 +6,8 @@
 use std::fs;
 use std::path::Path;
 
-use kontiki_node::datadir::directory::{exists, rename_durably};
-use kontiki_node::io::clock;
+use kontiki_client::clock;
+use kontiki_datadir::directory::{exists, rename_durably};
 
 use super::authority::{Authority, Mode, read, store};
 use super::error::Error;

@@ -1,11 +1,11 @@
 //! The survey of all hosts.
 
+use kontiki_client::advice::absence::Absence;
+use kontiki_client::advice::findings::missing_data;
 use kontiki_client::at_all;
 use kontiki_client::metrics::Metrics;
 use kontiki_etcd::api::pb::etcdserverpb::StatusResponse;
 use kontiki_etcd::api::pb::kontiki::TimeoutsResponse;
-use kontiki_node::datadir::presence::Absence;
-use kontiki_node::observe::advice::findings::missing_data;
 
 use super::cluster::Writes;
 use super::error::Error;

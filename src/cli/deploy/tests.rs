@@ -4,9 +4,9 @@ use std::path::Path;
 
 use clap::Parser as _;
 use kontiki_client::ClientError;
+use kontiki_client::advice::absence::Absence;
 use kontiki_etcd::api::pb::etcdserverpb::Member;
 use kontiki_etcd::api::pb::kontiki::TimeoutsResponse;
-use kontiki_node::datadir::presence::Absence;
 
 use super::plan::{Facts, Plan, Staged};
 use super::report::Report;

@@ -6,8 +6,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kontiki_client::clock;
 use kontiki_node::config::{MemoryPlan, meminfo_bytes};
-use kontiki_node::io::{clock, memory_budget};
+use kontiki_runtime::io::memory_budget;
 
 /// Time between two readings of the limit.
 const READ_INTERVAL: Duration = Duration::from_secs(5);

@@ -7,15 +7,16 @@ pub(crate) mod offline;
 use std::path::Path;
 use std::process::ExitCode;
 
+use kontiki_client::permission;
+use kontiki_datadir::directory::may_exist;
 use kontiki_engine::base::limits::CONFIG_FILE_SIZE_BYTES_MAX;
 use kontiki_node::config::{
     self, Config, ConfigError, ConfigErrors, ConfigFile, Invocation, Notice,
 };
-use kontiki_node::datadir::directory::{may_exist, permission};
-use kontiki_node::io::fatal::FATAL_TARGET;
-use kontiki_node::io::memory_budget;
 use kontiki_node::logging::{self, LoggingError};
 use kontiki_node::server;
+use kontiki_runtime::io::fatal::FATAL_TARGET;
+use kontiki_runtime::io::memory_budget;
 
 use self::limits::MemoryLimit;
 use crate::etcd_names::{self, Program};
@@ -24,7 +25,7 @@ use crate::terminal::read_at_most;
 
 /// Runs a member until it is told to stop.
 pub(crate) fn serve(mut config: Config, notices: Vec<Notice>) -> ExitCode {
-    kontiki_node::io::heap::begin_small();
+    kontiki_runtime::io::heap::begin_small();
     let logging = match logging::start(&config.log) {
         Ok(logging) => logging,
         Err(LoggingError::Open { path, source }) => {

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::process::ExitCode;
 
+use kontiki_datadir::media::skip_probes;
 use kontiki_node::config::{Config, Invocation};
-use kontiki_node::datadir::media::skip_probes;
 use kontiki_node::server;
 
 use crate::member;

@@ -8,7 +8,7 @@ use kontiki_engine::shard::event::{MigrationRefusal, MigrationStep};
 use kontiki_etcd::api::pb::etcdserverpb::alarm_request::AlarmAction;
 use kontiki_etcd::api::pb::etcdserverpb::{AlarmRequest, AlarmType};
 use kontiki_etcd::api::pb::kontiki::{MigrationPhase, MigrationResponse};
-use kontiki_node::io::random::random_u64;
+use kontiki_runtime::io::random::random_u64;
 
 use super::copier::Copier;
 use super::members::{self, Passage};

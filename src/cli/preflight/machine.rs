@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use kontiki_node::io::topology;
+use kontiki_runtime::io::topology;
 
 pub(super) struct Machine {
     root: PathBuf,

@@ -19,8 +19,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use finding::{Finding, Verdict};
-use kontiki_node::datadir::directory::permission;
-use kontiki_node::io::retransmission;
+use kontiki_client::permission;
+use kontiki_runtime::io::retransmission;
 use machine::Machine;
 
 use crate::terminal::Interrupt;

@@ -1,7 +1,7 @@
 //! Check of TCP's retransmission timeout, which limits how short an election timeout can be.
 
 use kontiki_engine::base::advice::{RETRANSMISSION_MS_DEFAULT, RETRANSMISSION_MS_SHORT};
-use kontiki_node::io::retransmission::SYSCTL;
+use kontiki_runtime::io::retransmission::SYSCTL;
 
 use super::finding::Finding;
 use super::machine::Machine;

@@ -8,9 +8,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
-use kontiki_node::datadir::log::WriteMode;
-use kontiki_node::datadir::segments::trial_segment;
-use kontiki_node::io::clock::Clock;
+use kontiki_client::clock::Clock;
+use kontiki_datadir::log::WriteMode;
+use kontiki_datadir::segments::trial_segment;
 
 use super::finding::Finding;
 use crate::terminal::Interrupt;

@@ -39,10 +39,10 @@ pub(super) fn check(machine: &Machine) -> Vec<Finding> {
 
 /// Runs the checks of a starting member in this process.
 pub(super) fn io_uring() -> Finding {
-    if let Err(error) = kontiki_node::io::preflight::check() {
+    if let Err(error) = kontiki_runtime::io::preflight::check() {
         return Finding::new("io_uring", Verdict::Failure, error.to_string());
     }
-    match kontiki_node::io::backend::probe() {
+    match kontiki_runtime::io::backend::probe() {
         Ok(()) => Finding::good("io_uring", "is available"),
         Err(error) => Finding::new(
             "io_uring",

@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 
-use kontiki_node::datadir::log::WriteMode;
+use kontiki_datadir::log::WriteMode;
 use tempfile::TempDir;
 
 use super::finding::Verdict::{Failure, Fixed, Good, Unknown, Warning};

@@ -5,7 +5,7 @@ use std::io::{self, Write as _};
 use std::process::ExitCode;
 
 use kontiki_node::config::EXIT_SETTINGS;
-use kontiki_node::io::systemd;
+use kontiki_runtime::io::systemd;
 
 use crate::terminal::progress;
 

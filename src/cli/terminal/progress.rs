@@ -5,7 +5,7 @@ use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use kontiki_node::io::clock::Clock;
+use kontiki_client::clock::Clock;
 
 const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 /// Moves the cursor to the first column, and erases the line.

@@ -1,8 +1,8 @@
 //! Measurements and advice for `--write-out=json`. Unknown and infinite values are null.
 
+use kontiki_client::advice::timeouts::{Delays, SHARES};
 use kontiki_client::metrics::Metrics;
 use kontiki_engine::base::advice::Advice;
-use kontiki_node::observe::advice::timeouts::{Delays, SHARES};
 use kontiki_stalls::Incident;
 use serde_json::{Value, json};
 

@@ -11,12 +11,12 @@ use std::io;
 use std::path::PathBuf;
 use std::process::ExitStatus;
 
+use kontiki_client::advice::conclusion::{Conclusion, Present};
+use kontiki_client::advice::failover::Failover;
+use kontiki_client::advice::timeouts::Delays;
 use kontiki_client::metrics::Metrics;
 use kontiki_client::{Client, in_parallel};
 use kontiki_engine::base::timeouts::{FixedTimeouts, TimeoutPolicy};
-use kontiki_node::observe::advice::conclusion::{Conclusion, Present};
-use kontiki_node::observe::advice::failover::Failover;
-use kontiki_node::observe::advice::timeouts::Delays;
 
 use crate::connect::endpoints::check_one_cluster;
 use crate::connect::flags::{Flags, Format};

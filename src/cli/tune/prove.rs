@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use kontiki_client::advice::conclusion::Present;
 use kontiki_engine::base::advice::{Advice, ELECTION_MS_MAX};
 use kontiki_engine::base::timeouts::TimeoutSource;
-use kontiki_node::observe::advice::conclusion::Present;
 
 use super::Error;
 use crate::connect::flags::{Flags, Format};

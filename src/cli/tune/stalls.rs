@@ -1,8 +1,8 @@
 //! Stalls that limit the advised timeout, from the recordings of the members.
 
 use kontiki_client::Client;
+use kontiki_client::advice::timeouts::Delays;
 use kontiki_client::metrics::Metrics;
-use kontiki_node::observe::advice::timeouts::Delays;
 use kontiki_stalls::{Cause, Class, Id, Incident, Request, Span};
 
 use crate::connect::stalls::Recordings;

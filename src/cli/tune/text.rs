@@ -1,9 +1,9 @@
 //! Measurements and advice as text.
 
+use kontiki_client::advice::timeouts::{Delays, SHARES};
 use kontiki_client::metrics::Metrics;
 use kontiki_client::shown;
 use kontiki_engine::base::advice::Advice;
-use kontiki_node::observe::advice::timeouts::{Delays, SHARES};
 use kontiki_stalls::Incident;
 
 use crate::terminal::output::say;

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use kontiki_keys::{ALGORITHMS, KeyError, PublicKey, der};
+use kontiki_signing::{ALGORITHMS, KeyError, PublicKey, der};
 use rustls::pki_types::UnixTime;
 use x509_parser::asn1_rs::{Any, Oid, Tag, oid};
 use x509_parser::certificate::X509Certificate;

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use kontiki_keys::{KeyType, PrivateKey};
+use kontiki_signing::{KeyType, PrivateKey};
 use rustls::sign::{CertifiedKey, Signer, SigningKey, SingleCertAndKey};
 use rustls::{Error, SignatureAlgorithm, SignatureScheme};
 

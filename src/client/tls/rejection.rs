@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use kontiki_keys::KeyError;
+use kontiki_signing::KeyError;
 use rustls::{AlertDescription, CertificateError, Error, OtherError, PeerMisbehaved};
 
 use super::server_name::host_of;

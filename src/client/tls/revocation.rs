@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use kontiki_keys::ALGORITHMS;
+use kontiki_signing::ALGORITHMS;
 use rustls::pki_types::CertificateRevocationListDer;
 use rustls::pki_types::pem::PemObject;
 use x509_parser::num_bigint::BigUint;

@@ -6,7 +6,7 @@
 use std::cell::Cell;
 use std::path::Path;
 
-use kontiki_keys::ALGORITHMS;
+use kontiki_signing::ALGORITHMS;
 use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm, TrustAnchor, UnixTime};
 use rustls::{CertificateError, Error};
 use webpki::{EndEntityCert, KeyUsage, VerifiedPath};

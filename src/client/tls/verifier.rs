@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kontiki_keys::{ALGORITHMS, algorithms_of};
+use kontiki_signing::{ALGORITHMS, algorithms_of};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};

@@ -15,7 +15,7 @@
 //! No CA has signed a view. In place of a signature it has the index of its original, and [`OfOriginals`] verifies the
 //! original's signature over the original's bytes. So webpki must never get a certificate that is not a view.
 
-use kontiki_keys::der::{self, BIT_STRING, FIELD, INTEGER, SEQUENCE};
+use kontiki_signing::der::{self, BIT_STRING, FIELD, INTEGER, SEQUENCE};
 use rustls::pki_types::{
     AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm,
 };

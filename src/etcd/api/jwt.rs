@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use aws_lc_rs::hmac;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine};
-use kontiki_keys::{KeyType, PrivateKey, PublicKey, algorithms_of};
+use kontiki_signing::{KeyType, PrivateKey, PublicKey, algorithms_of};
 use rustls::SignatureScheme as Scheme;
 use serde::Serialize;
 use serde_json::Value;
@@ -55,9 +55,9 @@ pub enum KeyError {
     )]
     Method,
     #[error("priv-key: {0}")]
-    Private(kontiki_keys::KeyError),
+    Private(kontiki_signing::KeyError),
     #[error("pub-key: {0}")]
-    Public(kontiki_keys::KeyError),
+    Public(kontiki_signing::KeyError),
     #[error(
         "the key does not fit sign-method: RS and PS need RSA, ES256 P-256, ES384 P-384, ES512 P-521, and EdDSA Ed25519"
     )]

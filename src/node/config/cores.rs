@@ -1,7 +1,7 @@
 //! `--cores`: CPUs that run an executor.
 
 use super::Cores;
-pub use crate::io::topology::CPU_NUMBER_MAX;
+pub use kontiki_runtime::io::topology::CPU_NUMBER_MAX;
 
 /// Reads `all`, a number of cores, or a list of CPU numbers and ranges such as `0,2-3`.
 /// A lone number is a count; the list of CPU 2 alone is `2-2`.

@@ -49,11 +49,12 @@ pub use stateful_set::{REPLICAS_MAX, StatefulSet};
 pub use value::{Kind, Value, ValueError};
 pub use version::{ETCD_VERSION, KONTIKI_VERSION, version};
 
-pub use crate::datadir::log::WriteMode as WalWrite;
-pub use crate::io::backend::Backend as IoBackend;
-pub use crate::io::placement::CoreRequest as Cores;
-pub use crate::tls::access::{ClientAccess, Login};
-pub use crate::tls::{ClientFiles, TlsSettings, TlsVersion};
+pub use kontiki_client::tls::access::{ClientAccess, Login};
+pub use kontiki_client::tls::{ClientFiles, TlsVersion};
+pub use kontiki_datadir::log::WriteMode as WalWrite;
+pub use kontiki_runtime::io::backend::Backend as IoBackend;
+pub use kontiki_runtime::io::placement::CoreRequest as Cores;
+pub use kontiki_runtime::tls::TlsSettings;
 
 /// Settings of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -12,10 +12,10 @@ use jiff::Timestamp;
 
 use super::file::LogFile;
 use crate::config::{LogOutput, LogSettings};
-use crate::datadir::directory::permission;
-use crate::io::background::spawn_background;
-use crate::io::clock;
-use crate::observe::audit::{AuditEntry, AuditLog};
+use kontiki_client::clock;
+use kontiki_client::permission;
+use kontiki_runtime::io::background::spawn_background;
+use kontiki_serve::observe::audit::{AuditEntry, AuditLog};
 
 /// Size above which a batch is written.
 const BATCH_BYTES: usize = 64 << 10;

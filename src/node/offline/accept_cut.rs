@@ -12,10 +12,10 @@ use kontiki_engine::raft::Position;
 
 use super::member::{Loss, Member, OfflineError};
 use crate::config::Config;
-use crate::datadir::cut::{cut_log, record_cut, set_checkpoints_aside};
-use crate::datadir::directory::DirectoryError;
-use crate::datadir::held::HeldFile;
-use crate::datadir::{known, unreadable};
+use kontiki_datadir::cut::{cut_log, record_cut, set_checkpoints_aside};
+use kontiki_datadir::directory::DirectoryError;
+use kontiki_datadir::held::HeldFile;
+use kontiki_datadir::{known, unreadable};
 
 /// Error of the command.
 #[derive(Debug, thiserror::Error)]

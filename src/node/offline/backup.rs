@@ -20,9 +20,9 @@ use kontiki_etcd::backup::export::Archive;
 use super::member::{Member, OfflineError};
 use super::{Manifest, SavedShard};
 use crate::config::Config;
-use crate::datadir::checkpoint::{PacedFile, ScratchFile};
-use crate::datadir::partial::require_whole;
-use crate::datadir::private;
+use kontiki_datadir::checkpoint::{PacedFile, ScratchFile};
+use kontiki_datadir::partial::require_whole;
+use kontiki_datadir::private;
 
 /// Size of one write of a snapshot.
 const WRITE_BYTES: usize = 1 << 20;

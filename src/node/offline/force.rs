@@ -18,12 +18,12 @@ use kontiki_engine::checkpoint::CheckpointId;
 use super::member::{Member, OfflineError};
 use super::restore::{FirstState, NewMember, RestoreError};
 use crate::config::{Config, Founding};
-use crate::datadir::directory::{
+use kontiki_datadir::directory::{
     DataDirectory, DirectoryError, exists, explain, remove_directory, rename_durably,
 };
-use crate::datadir::identity::{self, IdentityError};
-use crate::datadir::marks::Mark;
-use crate::datadir::partial::require_whole;
+use kontiki_datadir::identity::{self, IdentityError};
+use kontiki_datadir::marks::Mark;
+use kontiki_datadir::partial::require_whole;
 
 /// Directory of a new cluster that is decided and not in place yet.
 pub(super) const DECIDED: &str = "new-cluster";

@@ -20,13 +20,14 @@ use rustix::fs::FlockOperation;
 
 use super::restore::{NewMember, RestoreError};
 use crate::config::{Config, Founding};
-use crate::datadir::checkpoint::PacedFile;
-use crate::datadir::directory::{
-    DataDirectory, DirectoryError, exists, files_in, lock_file, permission, remove_directory,
+use kontiki_client::permission;
+use kontiki_datadir::checkpoint::PacedFile;
+use kontiki_datadir::directory::{
+    DataDirectory, DirectoryError, exists, files_in, lock_file, remove_directory,
 };
-use crate::datadir::imported::{self, ETCD_DATABASE, ETCD_FILES, ETCD_WAL, EtcdData};
-use crate::datadir::marks::Mark;
-use crate::io::heap;
+use kontiki_datadir::imported::{self, ETCD_DATABASE, ETCD_FILES, ETCD_WAL, EtcdData};
+use kontiki_datadir::marks::Mark;
+use kontiki_runtime::io::heap;
 
 /// etcd's data was not imported. Its files are unchanged.
 #[derive(Debug, thiserror::Error)]

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::member::{Found, Member, OfflineError};
 use crate::config::Config;
-use crate::datadir::unreadable;
+use kontiki_datadir::unreadable;
 
 /// Findings about the data of a member. The fields are those of `--write-out json`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -16,15 +16,15 @@ use kontiki_engine::shard::restart::{self, Cause, Failure, Restart, Step};
 use kontiki_engine::wal::{Damage, Geometry, LogIdentity, Outcome, Recovered, UnreadablePages};
 
 use crate::config::Config;
-use crate::datadir::checkpoint::{Loaded, Unusable, load_newest};
-use crate::datadir::directory::{DataDirectory, DirectoryError, check_readable, exists};
-use crate::datadir::held::HeldFile;
-use crate::datadir::identity::{self, Identity, IdentityError};
-use crate::datadir::known::{self, KnownError};
-use crate::datadir::partial::PartialCopy;
-use crate::datadir::restored;
-use crate::datadir::survey::{SurveyError, log_files, read_log, read_segments};
-use crate::driver::recovery::describe_loss;
+use kontiki_datadir::checkpoint::{Loaded, Unusable, load_newest};
+use kontiki_datadir::directory::{DataDirectory, DirectoryError, check_readable, exists};
+use kontiki_datadir::held::HeldFile;
+use kontiki_datadir::identity::{self, Identity, IdentityError};
+use kontiki_datadir::known::{self, KnownError};
+use kontiki_datadir::partial::PartialCopy;
+use kontiki_datadir::restored;
+use kontiki_datadir::survey::{SurveyError, log_files, read_log, read_segments};
+use kontiki_replica::driver::recovery::describe_loss;
 
 /// The data of a member cannot be read.
 #[derive(Debug, thiserror::Error)]

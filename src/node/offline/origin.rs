@@ -6,11 +6,11 @@ use kontiki_engine::shard::event::KnownMembers;
 use kontiki_engine::shard::held::Held;
 
 use crate::config::{self, Founding, texts};
-use crate::datadir::directory::{DataDirectory, DirectoryError, failed};
-use crate::datadir::held::HeldFile;
-use crate::datadir::identity::{self, FirstMember, Identity};
-use crate::datadir::known;
-use crate::datadir::marks::Mark;
+use kontiki_datadir::directory::{DataDirectory, DirectoryError, failed};
+use kontiki_datadir::held::HeldFile;
+use kontiki_datadir::identity::{self, FirstMember, Identity};
+use kontiki_datadir::known;
+use kontiki_datadir::marks::Mark;
 
 /// Part of a new member's identity that the cluster decides.
 pub(crate) struct Origin {

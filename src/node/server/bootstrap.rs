@@ -14,15 +14,15 @@ use super::join::{Place, cluster_of_others, find_place};
 use super::peer_urls::{check_advertised, is_listed_at_host};
 use super::{JoinFailure, ServerError};
 use crate::config::{ClusterState, Config, texts};
-use crate::datadir::directory::{DataDirectory, exists, files_in};
-use crate::datadir::identity::{self, FirstMember, Identity};
-use crate::datadir::marks::Mark;
-use crate::datadir::restored;
-use crate::datadir::survey::segment_files;
 use crate::offline::origin::Origin;
 use crate::offline::{ImportError, POINT_DIRECTORY};
-use crate::tls::Tls;
-use crate::transport::join::ListedMember;
+use kontiki_datadir::directory::{DataDirectory, exists, files_in};
+use kontiki_datadir::identity::{self, FirstMember, Identity};
+use kontiki_datadir::marks::Mark;
+use kontiki_datadir::restored;
+use kontiki_datadir::survey::segment_files;
+use kontiki_replica::transport::join::ListedMember;
+use kontiki_runtime::tls::Tls;
 
 /// Loads the identity of a data directory, or creates one in an empty directory. Returns it with the members that a
 /// member which joins gets its first entries from.

@@ -8,12 +8,12 @@ use kontiki_engine::base::CoreId;
 
 use super::ClientListener;
 use super::tls::Handshakes;
-use crate::io::client_stream::{ClientStream, Duplex};
-use crate::io::executor::{Queue, spawn_for_clients, spawn_local};
-use crate::io::mailbox::{Receiver, Sender};
-use crate::io::net::Accepted;
-use crate::rpc::{self, Client, Edge, Moving};
-use crate::tls::{Tls, common_name};
+use kontiki_runtime::io::client_stream::{ClientStream, Duplex};
+use kontiki_runtime::io::executor::{Queue, spawn_for_clients, spawn_local};
+use kontiki_runtime::io::mailbox::{Receiver, Sender};
+use kontiki_runtime::io::net::Accepted;
+use kontiki_runtime::tls::{Tls, common_name};
+use kontiki_serve::rpc::{self, Client, Edge, Moving};
 
 /// Connections on their way to one core. Further ones stay where they are.
 pub(super) const ARRIVALS_MAX: usize = 1_024;

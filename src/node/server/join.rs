@@ -15,10 +15,10 @@ use kontiki_engine::shard::PrefixError;
 
 use super::peer_urls::are_same_sockets;
 use crate::config::{Config, Founding, Url, texts};
-use crate::io::clock::Clock;
-use crate::io::executor::{self, ExecutorError, sleep, timeout};
-use crate::tls::Tls;
-use crate::transport::join::{ClusterView, JoinError, ListedMember, ask};
+use kontiki_client::clock::Clock;
+use kontiki_replica::transport::join::{ClusterView, JoinError, ListedMember, ask};
+use kontiki_runtime::io::executor::{self, ExecutorError, sleep, timeout};
+use kontiki_runtime::tls::Tls;
 
 /// Default of `--initial-cluster-token`. `etcdctl member add` does not print the token, so a new member of any cluster
 /// may have the default.

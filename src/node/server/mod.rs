@@ -38,29 +38,31 @@ use socket2::TcpKeepalive;
 use self::clients::ARRIVALS_MAX;
 use self::member::{Countdown, Part, Shared, StoppedEarly, core_main};
 use crate::config::{Config, ConfigError, ListenUrl};
-use crate::datadir::device::DeviceReport;
-use crate::datadir::directory::{DataDirectory, DirectoryError};
-use crate::datadir::identity::{self, Identity, IdentityError};
-use crate::datadir::known::KnownError;
-use crate::datadir::log::WriteMode;
-use crate::datadir::marks::Mark;
-use crate::datadir::presence::Presence;
-use crate::datadir::removed;
-use crate::driver::core::Mail;
-use crate::io::backend::{self, Backend, RingRefused};
-use crate::io::clock::Clock;
-use crate::io::mailbox::mailbox;
-use crate::io::net::{self, ListenError, Listener, Sharing};
-use crate::io::placement::{self, PlacementError, StartError};
-use crate::io::preflight::{self, PreflightError};
-use crate::io::signals::{self, Signal};
-use crate::io::stats::CoreStats;
-use crate::io::systemd::Systemd;
-use crate::io::{background, fatal, heap, mmap};
 use crate::logging::audit::{AuditError, AuditThread};
 use crate::offline::{force, import};
-use crate::rpc::{EdgeConfig, Loads, Metrics, Offer, client};
-use crate::tls::{Tls, TlsError, is_valid_server_name};
+use kontiki_client::clock::Clock;
+use kontiki_client::tls::{TlsError, is_valid_server_name};
+use kontiki_datadir::device::DeviceReport;
+use kontiki_datadir::directory::{DataDirectory, DirectoryError};
+use kontiki_datadir::identity::{self, Identity, IdentityError};
+use kontiki_datadir::known::KnownError;
+use kontiki_datadir::log::WriteMode;
+use kontiki_datadir::marks::Mark;
+use kontiki_datadir::presence::Presence;
+use kontiki_datadir::removed;
+use kontiki_replica::driver::core::Mail;
+use kontiki_runtime::io::backend::{self, Backend, RingRefused};
+use kontiki_runtime::io::mailbox::mailbox;
+use kontiki_runtime::io::net::{self, ListenError, Listener, Sharing};
+use kontiki_runtime::io::placement::{self, PlacementError, StartError};
+use kontiki_runtime::io::preflight::{self, PreflightError};
+use kontiki_runtime::io::signals::{self, Signal};
+use kontiki_runtime::io::spread::Loads;
+use kontiki_runtime::io::stats::CoreStats;
+use kontiki_runtime::io::systemd::Systemd;
+use kontiki_runtime::io::{background, fatal, heap, mmap};
+use kontiki_runtime::tls::Tls;
+use kontiki_serve::rpc::{EdgeConfig, Metrics, Offer};
 
 /// Version of the API that the members agree on.
 const CLUSTER_VERSION: (u32, u32) = (3, 7);
@@ -127,7 +129,7 @@ pub enum ServerError {
     Force(#[from] Box<ForceError>),
     #[error("--import-etcd-data: {0}")]
     Import(#[from] Box<ImportError>),
-    #[error("{}", client::tls_error_text(.0))]
+    #[error("{}", kontiki_client::tls_error_text(.0))]
     Tls(#[from] TlsError),
     #[error("--auth-token: {}: {source}", path.display())]
     TokenFile { path: PathBuf, source: io::Error },
@@ -505,7 +507,7 @@ impl Sockets {
         }
         for url in &urls.listen_peer {
             let listener = open_socket(url, config.flags.is_on("socket-reuse-port"))?;
-            crate::io::retransmission::shorten(listener.socket());
+            kontiki_runtime::io::retransmission::shorten(listener.socket());
             sockets.peers.push(listener);
         }
         sockets.peer_addresses = sockets.peers.iter().map(Listener::local_addr).collect();

@@ -8,7 +8,7 @@ use std::net::{IpAddr, UdpSocket};
 use std::time::Duration;
 
 use crate::config::{ConfigError, Founding, Url, Urls, flags, texts};
-use crate::io::hosts::look_up;
+use kontiki_client::dial::hosts::look_up;
 use kontiki_client::{Retry, now};
 
 /// Time for which failed lookups are retried, as in etcd. The name of a new pod resolves only after a while.

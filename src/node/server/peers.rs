@@ -10,13 +10,13 @@ use kontiki_engine::base::{Instant, MemberId};
 use kontiki_engine::shard::Settings;
 use kontiki_engine::shard::event::{Admission, PeerMessage};
 
-use crate::datadir::identity::FirstMember;
-use crate::driver::group::{PeerEvent, Peers};
-use crate::io::clock::Clock;
-use crate::io::mailbox::{Receiver, Sender};
-use crate::io::net::Listener;
-use crate::tls::Tls;
-use crate::transport::{Arrival, Transport, TransportConfig, TransportStats};
+use kontiki_client::clock::Clock;
+use kontiki_datadir::identity::FirstMember;
+use kontiki_replica::driver::group::{PeerEvent, Peers};
+use kontiki_replica::transport::{Arrival, Transport, TransportConfig, TransportStats};
+use kontiki_runtime::io::mailbox::{Receiver, Sender};
+use kontiki_runtime::io::net::Listener;
+use kontiki_runtime::tls::Tls;
 
 /// With fewer cores, busy connections and other shards need the other CPUs, and a shard sends its batches itself.
 const OFFLOAD_CORES_PER_SHARD_MIN: usize = 4;

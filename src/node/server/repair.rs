@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use kontiki_engine::base::ShardId;
 
 use super::ServerError;
-use crate::datadir::directory::{DataDirectory, DirectoryError, exists};
-use crate::datadir::identity::{self, Identity};
-use crate::datadir::marks::Mark;
+use kontiki_datadir::directory::{DataDirectory, DirectoryError, exists};
+use kontiki_datadir::identity::{self, Identity};
+use kontiki_datadir::marks::Mark;
 
 /// Content of [`Mark::LOG_PLACE`] for a log in the data directory.
 const INSIDE: &[u8] = b"inside\n";

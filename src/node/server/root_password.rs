@@ -19,12 +19,12 @@ use super::ServerError;
 use super::member::Shared;
 use super::setting_file::{self, SettingFileError};
 use super::upkeep::{PAUSE_BUSY, PAUSE_SETTLED, PAUSE_WAITING, RootShard, Warning};
-use crate::calls::recipes::{hash_password, is_password};
 use crate::config::Config;
-use crate::datadir::directory::{DataDirectory, DirectoryError};
-use crate::datadir::identity::Identity;
-use crate::datadir::marks::Mark;
-use crate::io::random::random_u128;
+use kontiki_datadir::directory::{DataDirectory, DirectoryError};
+use kontiki_datadir::identity::Identity;
+use kontiki_datadir::marks::Mark;
+use kontiki_runtime::io::random::random_u128;
+use kontiki_serve::rpc::{hash_password, is_password};
 
 const INITIAL_FLAG: &str = "initial-root-password-file";
 

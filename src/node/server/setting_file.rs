@@ -7,7 +7,7 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use crate::config::REPLICAS_MAX;
-use crate::datadir::directory::permission;
+use kontiki_client::permission;
 
 /// Bytes that are read of a file. Every valid value is shorter.
 const FILE_BYTES_MAX: u64 = 256;

@@ -24,20 +24,23 @@ use super::{CLUSTER_VERSION, ServerError};
 use crate::config::{
     AllowList, Config, FilesInMemory, FixedMemory, JwtSettings, MemoryPlan, texts,
 };
-use crate::datadir::device::is_in_memory;
-use crate::datadir::directory::permission;
-use crate::datadir::identity::Identity;
-use crate::driver::demand::Demand;
-use crate::io::clock;
-use crate::io::placement;
-use crate::limits::{
-    CORE_DESCRIPTORS, EDGE_CONNECTIONS_DEFAULT, EDGE_CORE_HELD_BYTES_DEFAULT, EDGE_STREAMS_DEFAULT,
+use crate::limits::CORE_DESCRIPTORS;
+use kontiki_client::clock;
+use kontiki_client::permission;
+use kontiki_client::tls::TlsError;
+use kontiki_datadir::device::is_in_memory;
+use kontiki_datadir::identity::Identity;
+use kontiki_replica::driver::demand::Demand;
+use kontiki_runtime::io::placement;
+use kontiki_runtime::io::spread::Loads;
+use kontiki_runtime::tls::Connector;
+use kontiki_serve::limits::{
+    EDGE_CONNECTIONS_DEFAULT, EDGE_CORE_HELD_BYTES_DEFAULT, EDGE_STREAMS_DEFAULT,
     GATEWAY_INLINE_BYTES_MAX,
 };
-use crate::rpc::{
-    Allowed, AuditLog, Backups, EdgeConfig, Loads, Metrics, MigrationSource, SignedTokens,
+use kontiki_serve::rpc::{
+    Allowed, AuditLog, Backups, EdgeConfig, Metrics, MigrationSource, SignedTokens,
 };
-use crate::tls::{Connector, TlsError};
 
 /// Bounds the cores of `config` by the memory limit of the process, and returns the budget that they leave.
 pub fn plan_memory(config: &mut Config, limit_bytes: u64) -> MemoryPlan {
@@ -126,7 +129,7 @@ pub(super) fn shard_settings(
         adapts_timeouts: config.raft.adapts_timeouts,
         adapts_with_old_builds: config.raft.adapts_with_old_builds,
         leader_priority: config.raft.leader_priority,
-        retransmission_ms: crate::io::retransmission::shortest_ms(),
+        retransmission_ms: kontiki_runtime::io::retransmission::shortest_ms(),
         pre_vote: config.raft.pre_vote,
         windows: Windows::default(),
         recent_bytes_max: RECENT_ENTRIES_BYTES_MAX,
@@ -204,8 +207,13 @@ pub(super) fn edge_config(
         milestones: Arc::default(),
         serves_json: config.flags.is_on("enable-grpc-gateway"),
         serves_v2: config.flags.is_on("enable-v2"),
-        console: (config.flags.is_on("console") && config.flags.is_on("enable-grpc-gateway"))
-            .then(|| Arc::new(crate::rpc::Console::new(config.raft.election_timeout))),
+        console: (config.flags.is_on("console") && config.flags.is_on("enable-grpc-gateway")).then(
+            || {
+                Arc::new(kontiki_serve::rpc::Console::new(
+                    config.raft.election_timeout,
+                ))
+            },
+        ),
         signed_tokens: signed_tokens.map(Arc::new),
         bcrypt_cost: config.auth.bcrypt_cost,
         watch_notify_interval: config.watch_notify_interval,

@@ -18,25 +18,25 @@ use super::member::{Failure, Shared};
 use super::peers::{self, PeerPort};
 use super::{ServerError, repair, settings};
 use crate::config::{Config, FilesInMemory};
-use crate::datadir::checkpoint::CheckpointThread;
-use crate::datadir::directory::DataDirectory;
-use crate::datadir::diverged;
-use crate::datadir::held::HeldFile;
-use crate::datadir::identity::{self, Identity};
-use crate::datadir::known;
-use crate::datadir::log::LogWriter;
-use crate::datadir::segments::{DiskSettings, DiskThread};
-use crate::driver::active::open_active;
-use crate::driver::core::{Ending, ShardCore, Turns};
-use crate::driver::recorder::Recorder;
-use crate::driver::recovery::{self, GroupRecord, RecoveryError, ShardPaths, recover};
-use crate::driver::router::{Doorbell, Outbound, Router};
-use crate::driver::scrub::{self, Scrubbed};
-use crate::io::executor::{Queue, Task, sleep, spawn_local, timeout};
-use crate::io::heap;
-use crate::io::mailbox::{Receiver, Sender, mailbox};
-use crate::io::memory_budget;
-use crate::io::placement::Core;
+use kontiki_datadir::checkpoint::CheckpointThread;
+use kontiki_datadir::directory::DataDirectory;
+use kontiki_datadir::diverged;
+use kontiki_datadir::held::HeldFile;
+use kontiki_datadir::identity::{self, Identity};
+use kontiki_datadir::known;
+use kontiki_datadir::log::LogWriter;
+use kontiki_datadir::segments::{DiskSettings, DiskThread};
+use kontiki_replica::driver::active::open_active;
+use kontiki_replica::driver::core::{Ending, ShardCore, Turns};
+use kontiki_replica::driver::recorder::Recorder;
+use kontiki_replica::driver::recovery::{self, GroupRecord, RecoveryError, ShardPaths, recover};
+use kontiki_replica::driver::router::{Doorbell, Outbound, Router};
+use kontiki_replica::driver::scrub::{self, Scrubbed};
+use kontiki_runtime::io::executor::{Queue, Task, sleep, spawn_local, timeout};
+use kontiki_runtime::io::heap;
+use kontiki_runtime::io::mailbox::{Receiver, Sender, mailbox};
+use kontiki_runtime::io::memory_budget;
+use kontiki_runtime::io::placement::Core;
 
 /// Time between two measurements of the heap during a recovery.
 const HEAP_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -93,7 +93,8 @@ pub(super) fn open(
         identity::check_owner(&paths.log, identity.incarnation)?;
         diverged::set_aside(&paths.log, &paths.checkpoints)?;
         let known = known::load_or_forget(&paths.log)?;
-        let seed = crate::io::random::random_u64().map_err(super::system("read random bytes"))?;
+        let seed = kontiki_runtime::io::random::random_u64()
+            .map_err(super::system("read random bytes"))?;
         let settings =
             settings::shard_settings(config, identity, shard, contacts.to_vec(), known, seed);
         let port = PeerPort {

@@ -9,17 +9,17 @@ use std::sync::Arc;
 use futures_lite::future::{or, yield_now};
 use futures_rustls::TlsStream;
 
-use crate::datadir::self_signed;
-use crate::io::client_stream::ClientStream;
-use crate::io::executor::{note_heavy_work, sleep, timeout};
-use crate::io::net::Accepted;
 use crate::limits::{
     HANDSHAKE_CHECK_PAUSE, HANDSHAKE_CROWDED_TIME_MAX, HANDSHAKE_SOURCES_MIN, HANDSHAKE_TIME_MAX,
     HANDSHAKES_MAX,
 };
-use crate::rpc::Edge;
-use crate::tls::{Tls, TlsSettings};
 use kontiki_client::tls::TlsError;
+use kontiki_datadir::self_signed;
+use kontiki_runtime::io::client_stream::ClientStream;
+use kontiki_runtime::io::executor::{note_heavy_work, sleep, timeout};
+use kontiki_runtime::io::net::Accepted;
+use kontiki_runtime::tls::{Tls, TlsSettings};
+use kontiki_serve::rpc::Edge;
 
 /// Starts the TLS of a port. First writes its self-signed certificate, if the port has none that stays valid.
 pub(super) fn start(settings: &TlsSettings) -> Result<Arc<Tls>, TlsError> {

@@ -19,14 +19,14 @@ use super::root_password::RootPassword;
 use super::stateful_set::Scaler;
 use super::{ServerError, system};
 use crate::config::Config;
-use crate::datadir::directory::DataDirectory;
-use crate::datadir::identity::Identity;
-use crate::driver::router::Router;
-use crate::io::backend::Backend;
-use crate::io::background::spawn_background;
-use crate::io::executor::{self, sleep};
-use crate::io::fatal::fatal;
-use crate::io::mailbox::{Receiver, Sender, mailbox};
+use kontiki_datadir::directory::DataDirectory;
+use kontiki_datadir::identity::Identity;
+use kontiki_replica::driver::router::Router;
+use kontiki_runtime::io::backend::Backend;
+use kontiki_runtime::io::background::spawn_background;
+use kontiki_runtime::io::executor::{self, sleep};
+use kontiki_runtime::io::fatal::fatal;
+use kontiki_runtime::io::mailbox::{Receiver, Sender, mailbox};
 
 /// Pause after a change, because the next one is often due.
 pub(super) const PAUSE_BUSY: Duration = Duration::from_millis(100);

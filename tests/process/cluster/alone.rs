@@ -1,6 +1,6 @@
 //! The last member of a cluster goes on alone.
 
-use kontiki::api::pb::etcdserverpb::{MemberAddRequest, MemberAddResponse};
+use kontiki_etcd::api::pb::etcdserverpb::{MemberAddRequest, MemberAddResponse};
 use kontiki_harness::client::block_on;
 use kontiki_harness::messages::{MEMBER_LIST, MemberListRequest, MemberListResponse};
 use kontiki_harness::server::Server;

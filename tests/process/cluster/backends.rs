@@ -1,9 +1,9 @@
 //! io_uring and epoll, the mapped and the written log: their choice, and their mixture.
 
-use kontiki::runtime::backend::Backend;
-use kontiki::runtime::disk::log::WriteMode;
+use kontiki_datadir::log::WriteMode;
 use kontiki_harness::client::block_on;
 use kontiki_harness::sandbox::{refuse, refuse_argument};
+use kontiki_runtime::io::backend::Backend;
 use rustix::process::Signal;
 
 use crate::cluster::group::{Group, TIME_MAX, get, put};

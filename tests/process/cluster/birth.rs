@@ -4,16 +4,16 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use kontiki::base::checksum::crc32c;
-use kontiki::base::{FeatureLevel, Incarnation, MemberId, ShardId, Term};
-use kontiki::config::member_id;
-use kontiki::frame::FrameEncoder;
-use kontiki::raft::{Body, Message};
-use kontiki::shard::event::PeerMessage;
-use kontiki::transport::wire;
+use kontiki_engine::base::checksum::crc32c;
+use kontiki_engine::base::{FeatureLevel, Incarnation, MemberId, ShardId, Term};
+use kontiki_engine::frame::FrameEncoder;
+use kontiki_engine::raft::{Body, Message};
+use kontiki_engine::shard::event::PeerMessage;
 use kontiki_harness::client::{CallError, block_on, framed};
 use kontiki_harness::messages::{PUT, PutRequest};
 use kontiki_harness::server::Server;
+use kontiki_node::config::member_id;
+use kontiki_replica::transport::wire;
 
 use crate::cluster::group::{Group, TIME_MAX, ask, put, wait_for_text};
 

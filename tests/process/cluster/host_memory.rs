@@ -7,10 +7,10 @@ use std::ffi::OsString;
 use std::fs::{File, read_to_string};
 use std::os::unix::fs::FileExt;
 
-use kontiki::config::meminfo_bytes;
 use kontiki_harness::client::block_on;
 use kontiki_harness::messages::*;
 use kontiki_harness::sandbox::refuse_argument;
+use kontiki_node::config::meminfo_bytes;
 
 use super::group::{Group, eventually, get, program, put, wait_for, wait_for_text};
 use super::readers::memory;

@@ -2,10 +2,10 @@
 
 use std::process::Command;
 
-use kontiki::base::limits::{MIB, SEGMENT_SIZE_BYTES};
-use kontiki::config::meminfo_bytes;
-use kontiki::runtime::disk::directory::files_in;
+use kontiki_datadir::directory::files_in;
+use kontiki_engine::base::limits::{MIB, SEGMENT_SIZE_BYTES};
 use kontiki_harness::client::block_on;
+use kontiki_node::config::meminfo_bytes;
 
 use crate::cluster::group::{Group, get, put};
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kontiki_datadir::known;
 use kontiki_harness::client::{CallError, Client, block_on};
 use kontiki_harness::messages::pb::kontiki::ReplaceMemberRequest;
 use kontiki_harness::messages::{
@@ -11,7 +12,6 @@ use kontiki_harness::messages::{
     RangeResponse,
 };
 use kontiki_harness::server::{Server, ServerOptions, Starting, free_port};
-use kontiki_node::datadir::known;
 
 use crate::cluster::group::{
     Group, TIME_MAX, ask, eventually, get, program, put, wait_for, wait_for_text,

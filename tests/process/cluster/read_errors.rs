@@ -6,13 +6,16 @@ use std::os::unix::fs::{MetadataExt as _, chown};
 use std::path::PathBuf;
 use std::process::Command;
 
-use kontiki::base::Index;
-use kontiki::runtime::disk::checkpoint::{checkpoints_in, damaged_checkpoint};
-use kontiki::runtime::disk::log::WriteMode;
-use kontiki::runtime::{executor, scrub};
-use kontiki::wal::{self, CommitSequence, Geometry, SealedSegment, SegmentHeader, SegmentSummary};
+use kontiki_datadir::checkpoint::{checkpoints_in, damaged_checkpoint};
+use kontiki_datadir::log::WriteMode;
+use kontiki_engine::base::Index;
+use kontiki_engine::wal::{
+    self, CommitSequence, Geometry, SealedSegment, SegmentHeader, SegmentSummary,
+};
 use kontiki_harness::client::block_on;
 use kontiki_harness::server::Server;
+use kontiki_replica::driver::scrub;
+use kontiki_runtime::io::executor;
 
 use crate::cluster::bad_disk::{BadDisk, Fault, PAGE};
 use crate::cluster::group::{Group, TIME_MAX, get, program, put, wait_for_text};
@@ -77,7 +80,7 @@ impl Bed {
     }
 
     fn head(&self) -> Vec<u8> {
-        kontiki::runtime::disk::read::read_part(&self.file(SEGMENT), 0, 2 << 20, WriteMode::Mapped)
+        kontiki_datadir::read::read_part(&self.file(SEGMENT), 0, 2 << 20, WriteMode::Mapped)
             .expect("read")
     }
 

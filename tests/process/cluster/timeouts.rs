@@ -63,7 +63,7 @@ fn set_and_reset() {
     );
     group.await_series(
         "kontiki_feature_level",
-        &format!(" {}", kontiki::base::FeatureLevel::NEWEST),
+        &format!(" {}", kontiki_engine::base::FeatureLevel::NEWEST),
         2,
     );
     let set = |heartbeat, election| {
@@ -118,7 +118,7 @@ fn priority_and_advice() {
     let mut group = Group::start("priority", &[]);
     group.await_series(
         "kontiki_feature_level",
-        &format!(" {}", kontiki::base::FeatureLevel::NEWEST),
+        &format!(" {}", kontiki_engine::base::FeatureLevel::NEWEST),
         1,
     );
     let (first, _) = block_on(group.leader());

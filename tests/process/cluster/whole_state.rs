@@ -1,6 +1,6 @@
 //! What hashes and snapshots read and write, by the kernel's counts.
 
-use kontiki::runtime::disk::checkpoint::checkpoints_in;
+use kontiki_datadir::checkpoint::checkpoints_in;
 use kontiki_harness::client::block_on;
 use kontiki_harness::messages::*;
 

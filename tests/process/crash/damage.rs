@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use kontiki::base::limits::SEGMENT_SIZE_BYTES;
-use kontiki::wal::SegmentSequence;
+use kontiki_engine::base::limits::SEGMENT_SIZE_BYTES;
+use kontiki_engine::wal::SegmentSequence;
 use kontiki_harness::client::{Client, block_on};
 use kontiki_harness::server::{Server, ServerOptions};
 

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use kontiki::api::pb::etcdserverpb as pb;
+use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_harness::client::{Client, block_on};
 use kontiki_harness::segments::log_end;
 use kontiki_harness::server::{Server, ServerOptions};

@@ -12,7 +12,7 @@ use kontiki_engine::frame::{
 use kontiki_engine::keyspace::request::{PutRequest, RequestOp, TxnRequest};
 use kontiki_engine::raft::{Append, Body, Entries, Heartbeat, Message, Position};
 use kontiki_engine::shard::event::{Header, Member, PeerMessage, Refusal, WriteRequest};
-use kontiki_node::transport::wire::{attachment, decode, encode};
+use kontiki_replica::transport::wire::{attachment, decode, encode};
 
 use crate::effects;
 

@@ -35,9 +35,9 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use kontiki_client::Retry;
+use kontiki_datadir::checkpoint::PacedFile;
 use kontiki_etcd::backup::bbolt;
 use kontiki_etcd::backup::import::ImportError;
-use kontiki_node::datadir::checkpoint::PacedFile;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -341,6 +341,6 @@ pub(crate) fn with_retries<T>(request: impl Fn() -> Result<T>) -> Result<T> {
 fn file_error(path: &Path) -> impl Fn(io::Error) -> ArchiveError {
     |error| ArchiveError::File {
         path: path.to_owned(),
-        source: kontiki_node::datadir::directory::permission::explain(path, error),
+        source: kontiki_client::permission::explain(path, error),
     }
 }

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::io::{self, BufWriter};
 use std::path::{Path, PathBuf};
 
+use kontiki_datadir::checkpoint::PacedFile;
+use kontiki_datadir::directory::DirectoryError;
+use kontiki_datadir::private;
 use kontiki_engine::base::ShardId;
 use kontiki_engine::keyspace::revision::FIRST_MAIN;
 use kontiki_etcd::backup::import::ImportError;
 use kontiki_etcd::backup::v2;
-use kontiki_node::datadir::checkpoint::PacedFile;
-use kontiki_node::datadir::directory::DirectoryError;
-use kontiki_node::datadir::private;
 use kontiki_node::server::{self, RestoreCommand, RestoreError, SavedShard};
 
 use super::listing::{self, intact_snapshots, ranges};

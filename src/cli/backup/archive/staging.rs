@@ -5,8 +5,8 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use kontiki_node::datadir::directory::{rename_durably, sync_name};
-use kontiki_node::datadir::private;
+use kontiki_datadir::directory::{rename_durably, sync_name};
+use kontiki_datadir::private;
 use kontiki_node::server::{POINT_DIRECTORY, RestoreError};
 
 use super::file_error;

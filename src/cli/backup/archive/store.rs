@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kontiki_client::{Retry, now};
+use kontiki_datadir::directory::{DirectoryError, lock_file, rename_durably};
+use kontiki_datadir::private;
 use kontiki_engine::base::checksum::Crc32c;
-use kontiki_node::datadir::directory::{DirectoryError, lock_file, rename_durably};
-use kontiki_node::datadir::private;
-use kontiki_node::io::random::random_u64;
+use kontiki_runtime::io::random::random_u64;
 use rustix::fs::FlockOperation;
 
 use super::bucket::{Bucket, BucketFlags, RETRY_TIME_MAX};

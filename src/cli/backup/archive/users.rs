@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
+use kontiki_datadir::checkpoint::PacedFile;
 use kontiki_etcd::backup::auth;
 use kontiki_etcd::backup::import::ImportError;
-use kontiki_node::datadir::checkpoint::PacedFile;
 
 use super::listing::intact_snapshots;
 use super::replay::Replay;

@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kontiki_node::io::backend::Backend;
-use kontiki_node::io::executor;
-use kontiki_node::io::net::Listener;
-use kontiki_node::observe::status_port::{self, Family, Status, single};
+use kontiki_runtime::io::backend::Backend;
+use kontiki_runtime::io::executor;
+use kontiki_runtime::io::net::Listener;
+use kontiki_runtime::status_port::{self, Family, Status, single};
 
 use super::lane::lock;
 use super::milliseconds;

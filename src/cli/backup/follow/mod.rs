@@ -340,7 +340,7 @@ impl Follower<'_> {
             let states = [NotifyState::Ready, NotifyState::Status(READY_STATUS)];
             // Ignores errors: the backup works without its supervisor.
             self.ready
-                .call_once(|| drop(kontiki_node::io::systemd::notify(&states)));
+                .call_once(|| drop(kontiki_runtime::io::systemd::notify(&states)));
         }
     }
 

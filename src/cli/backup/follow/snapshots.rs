@@ -4,8 +4,8 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::time::Duration;
 
 use kontiki_client::{now, wait};
+use kontiki_datadir::checkpoint::PacedFile;
 use kontiki_etcd::backup::check::check;
-use kontiki_node::datadir::checkpoint::PacedFile;
 
 use super::health::Proof;
 use super::lane::lock;

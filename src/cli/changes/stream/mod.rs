@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_client::{Client, ClientError, Request as _, TICK, now, shown};
+use kontiki_datadir::checkpoint::PacedFile;
 use kontiki_engine::base::Instant;
 use kontiki_engine::keyspace::revision::FIRST_MAIN;
 use kontiki_etcd::api::maintenance::SnapshotRequest;
@@ -22,7 +23,6 @@ use kontiki_etcd::api::pb::etcdserverpb::watch_request::RequestUnion;
 use kontiki_etcd::api::pb::etcdserverpb::{self as pb, WatchRequest, WatchResponse};
 use kontiki_etcd::api::pb::mvccpb::KeyValue;
 use kontiki_etcd::api::watch::SHARD_WATCH_ID_FIRST;
-use kontiki_node::datadir::checkpoint::PacedFile;
 
 use self::leases::KnownLeases;
 pub(crate) use self::leases::look_up_leases;

@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use kontiki_client::{Client, now};
+use kontiki_datadir::{directory, identity};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::pb::etcdserverpb::alarm_request::AlarmAction;
 use kontiki_etcd::api::pb::etcdserverpb::downgrade_request::DowngradeAction;
-use kontiki_node::datadir::{directory, identity};
 
 use crate::ctl::output::{Printer, span};
 use crate::terminal::failure::{Failure, Outcome};

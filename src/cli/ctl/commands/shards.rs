@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use clap::Args;
 use kontiki_client::{Client, NEVER, Retry, Settings, now};
+use kontiki_datadir::checkpoint::PacedFile;
+use kontiki_datadir::directory::{DataDirectory, rename_durably};
+use kontiki_datadir::identity;
+use kontiki_datadir::private;
 use kontiki_engine::base::{ClusterId, Instant, ShardId};
 use kontiki_etcd::api::maintenance::SnapshotRequest;
 use kontiki_etcd::api::pb::etcdserverpb::StatusRequest;
 use kontiki_etcd::api::pb::kontiki::{Shard, ShardsRequest};
 use kontiki_etcd::backup::auth;
 use kontiki_node::config::{self, Invocation};
-use kontiki_node::datadir::checkpoint::PacedFile;
-use kontiki_node::datadir::directory::{DataDirectory, rename_durably};
-use kontiki_node::datadir::identity;
-use kontiki_node::datadir::private;
 use kontiki_node::server::{Manifest, SavedShard, check_backup};
 
 use super::snapshot::{download, file_error, require_single_endpoint};

@@ -7,13 +7,14 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use clap::{Args, Subcommand};
+use kontiki_client::permission;
 use kontiki_client::{Client, NEVER, now};
+use kontiki_datadir::directory::rename_durably;
+use kontiki_datadir::private;
 use kontiki_engine::base::Instant;
 use kontiki_etcd::api::maintenance::{SnapshotRequest, SnapshotResponse};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::pb::kontiki::ShardsRequest;
-use kontiki_node::datadir::directory::{permission, rename_durably};
-use kontiki_node::datadir::private;
 
 use super::snapshot_file;
 use crate::backup::restore;

@@ -6,12 +6,12 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use kontiki_datadir::checkpoint::PacedFile;
 use kontiki_engine::base::checksum::Crc32c;
 use kontiki_etcd::backup::bbolt::FileError;
 use kontiki_etcd::backup::import::{ImportError, compacted};
 use kontiki_etcd::backup::part::Part;
 use kontiki_etcd::backup::records::{Record, RecordKey};
-use kontiki_node::datadir::checkpoint::PacedFile;
 use kontiki_node::server::check_saved_digest;
 
 use crate::changes::snapshot::{Database, open_database};

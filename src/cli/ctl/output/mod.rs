@@ -7,9 +7,9 @@ mod table;
 use std::time::Duration;
 
 use kontiki_client::Response;
+pub(super) use kontiki_client::advice::findings::size;
 use kontiki_etcd::api::json::DESCRIPTORS;
 use kontiki_etcd::api::pb::mvccpb::KeyValue;
-pub(super) use kontiki_node::observe::advice::findings::size;
 use prost_reflect::DynamicMessage;
 
 pub(crate) use self::table::Table;

@@ -11,15 +11,16 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kontiki_client::Client;
+use kontiki_client::clock::{Clock, pause};
 use kontiki_client::metrics::Metrics;
+use kontiki_client::permission;
+use kontiki_client::tls::TlsError;
+use kontiki_datadir::private;
+use kontiki_datadir::self_signed;
 use kontiki_node::config::{ClientAccess, ConfigError, Invocation, Url};
-use kontiki_node::datadir::directory::permission;
-use kontiki_node::datadir::private;
-use kontiki_node::datadir::self_signed;
-use kontiki_node::io::clock::{Clock, pause};
-use kontiki_node::io::net::{self, ListenError, Sharing};
-use kontiki_node::io::placement::{self, CoreRequest, PlacementError};
-use kontiki_node::tls::{SelfSigned, TlsError};
+use kontiki_runtime::io::net::{self, ListenError, Sharing};
+use kontiki_runtime::io::placement::{self, CoreRequest, PlacementError};
+use kontiki_runtime::tls::SelfSigned;
 
 pub use self::plan::{LOCAL_MEMBERS_MAX, LocalCluster, LocalMember, LocalShape};
 use self::processes::{Process, Processes};

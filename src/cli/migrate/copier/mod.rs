@@ -7,6 +7,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use kontiki_client::{Client, Request, Retry, now};
+use kontiki_datadir::checkpoint::PacedFile;
 use kontiki_engine::base::Instant;
 use kontiki_engine::base::limits::WHOLE_STATE_TIME_MAX;
 use kontiki_engine::keyspace::request::KeyspaceError;
@@ -14,7 +15,6 @@ use kontiki_engine::keyspace::revision::FIRST_MAIN;
 use kontiki_engine::shard::event::{MigrationStep, Refusal};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::backup::{auth, import};
-use kontiki_node::datadir::checkpoint::PacedFile;
 
 use super::history::{self, Sample};
 use super::load::load;

@@ -4,7 +4,7 @@ use kontiki_engine::base::limits::{CLIENT_CALL_TIME_MAX, CLIENT_CONNECT_TIME_MAX
 
 use super::{Checker, list};
 use crate::config::{ClientAccess, ConfigError, Discovery, Login, Url};
-use crate::tls::ClientFiles;
+use kontiki_client::tls::ClientFiles;
 
 const SRV: &str = "discovery-srv";
 const ENDPOINTS: &str = "discovery-endpoints";

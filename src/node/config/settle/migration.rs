@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use super::{Checker, list};
 use crate::config::{ConfigError, MigrationSettings, Url, Urls};
-use crate::tls::ClientFiles;
+use kontiki_client::tls::ClientFiles;
 
 const FROM: &str = "migrate-from";
 const CA: &str = "migrate-trusted-ca-file";

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::{Checker, list};
 use crate::config::{ListenUrl, Notice, TlsSettings, TlsVersion, Url, Urls};
-use crate::tls::SelfSigned;
+use kontiki_runtime::tls::SelfSigned;
 
 /// Longest validity of a self-signed certificate.
 const YEARS_MAX: u64 = 1_000;

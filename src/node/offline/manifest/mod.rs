@@ -13,7 +13,7 @@ use kontiki_engine::shard::Prefixes;
 use serde::{Deserialize, Serialize};
 
 pub use self::series::SourceState;
-use crate::datadir::directory::{DirectoryError, replace_file};
+use kontiki_datadir::directory::{DirectoryError, replace_file};
 
 pub(super) const FILE: &str = "manifest.json";
 /// File with [`Manifest::history`], as a line in hexadecimal. Released versions reject a further field in the manifest.

@@ -13,8 +13,8 @@ use kontiki_engine::base::ClusterId;
 use serde::{Deserialize, Serialize};
 
 use super::{HISTORY_FILE, Manifest};
-use crate::datadir::directory::{rename_durably, replace_file};
-use crate::io::clock;
+use kontiki_client::clock;
+use kontiki_datadir::directory::{rename_durably, replace_file};
 
 const NAME_FORMAT: &str = "backup-%Y%m%dT%H%M%S%.3fZ";
 const UNCONFIRMED: &str = "unconfirmed";

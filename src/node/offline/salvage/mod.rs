@@ -23,11 +23,11 @@ use super::lost_users;
 use super::member::{Member, OfflineError};
 use super::restore::{FIRST, FirstState, NewMember, RestoreError, refuse_content};
 use crate::config::{Config, Founding};
-use crate::datadir::checkpoint::checkpoints_in;
-use crate::datadir::directory::{DataDirectory, DirectoryError};
-use crate::datadir::identity;
-use crate::datadir::read::{copy_of, read_segment};
-use crate::datadir::survey::{read_log, segment_files};
+use kontiki_datadir::checkpoint::checkpoints_in;
+use kontiki_datadir::directory::{DataDirectory, DirectoryError};
+use kontiki_datadir::identity;
+use kontiki_datadir::read::{copy_of, read_segment};
+use kontiki_datadir::survey::{read_log, segment_files};
 
 /// Nothing was salvaged. The log and the checkpoints are as they were.
 #[derive(Debug, thiserror::Error)]

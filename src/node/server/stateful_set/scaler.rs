@@ -18,14 +18,14 @@ use super::plan::{self, Leader, Listed, Own, Pod, Role, Step};
 use super::survey::Survey;
 use super::volume;
 use crate::config::{Config, REPLICAS_MAX, StatefulSet};
-use crate::datadir::directory::{DataDirectory, DirectoryError};
-use crate::datadir::identity::Identity;
-use crate::datadir::marks::Mark;
-use crate::datadir::removed;
-use crate::io::random::random_u64;
 use crate::server::setting_file::{self, SettingFileError};
 use crate::server::upkeep::{PAUSE_BUSY, PAUSE_SETTLED, PAUSE_WAITING, RootShard, Warning};
-use crate::tls::Tls;
+use kontiki_datadir::directory::{DataDirectory, DirectoryError};
+use kontiki_datadir::identity::Identity;
+use kontiki_datadir::marks::Mark;
+use kontiki_datadir::removed;
+use kontiki_runtime::io::random::random_u64;
+use kontiki_runtime::tls::Tls;
 
 /// Entries that a learner may lack at its promotion. Writes may wait until the new voter has them.
 const PROMOTION_LAG_MAX: u64 = 4_096;

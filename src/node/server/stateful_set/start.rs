@@ -14,11 +14,6 @@ use super::plan::{self, Newcomer, Start};
 use super::survey::Survey;
 use super::volume;
 use crate::config::{self, ClusterState, Config, REPLICAS_MAX, StatefulSet};
-use crate::datadir::directory::DataDirectory;
-use crate::datadir::identity;
-use crate::datadir::marks::Mark;
-use crate::io::executor::{self, sleep};
-use crate::io::random::random_u128;
 use crate::offline::origin::Origin;
 use crate::server::join::Place;
 use crate::server::upkeep::{PAUSE_WAITING, Warning};
@@ -26,8 +21,13 @@ use crate::server::{
     JoinFailure, ServerError, bootstrap, open_socket, root_password, setting_file, start_peer_tls,
     system,
 };
-use crate::tls::Tls;
-use crate::transport::join::{self, ClusterView};
+use kontiki_datadir::directory::DataDirectory;
+use kontiki_datadir::identity;
+use kontiki_datadir::marks::Mark;
+use kontiki_replica::transport::join::{self, ClusterView};
+use kontiki_runtime::io::executor::{self, sleep};
+use kontiki_runtime::io::random::random_u128;
+use kontiki_runtime::tls::Tls;
 
 /// Makes SIGTERM and SIGINT end the process at once, until it is dropped. The first process of a container would
 /// otherwise ignore them.

@@ -9,10 +9,11 @@ use kontiki_engine::base::limits::PEER_PROBE_TIMEOUT;
 
 use super::plan::{History, Listed, Obstacle, Pod, View};
 use crate::config::StatefulSet;
-use crate::io::dns::{find_absolute, is_unknown_name, search_domains};
-use crate::io::executor::timeout;
-use crate::tls::Tls;
-use crate::transport::join::{ClusterView, JoinError, probe};
+use kontiki_client::dial::hosts::is_unknown_name;
+use kontiki_replica::transport::join::{ClusterView, JoinError, probe};
+use kontiki_runtime::io::dns::{find_absolute, search_domains};
+use kontiki_runtime::io::executor::timeout;
+use kontiki_runtime::tls::Tls;
 
 /// Time for one pod. Connections have shorter timeouts, so only a lookup takes this long. With the default options, each
 /// silent search domain takes 10 s.

@@ -9,10 +9,10 @@ use kontiki_engine::base::MemberId;
 use kontiki_engine::base::limits::SHARDS_MAX;
 
 use super::plan::{History, Own};
-use crate::datadir::directory::{self, DataDirectory, DirectoryError, exists, explain};
-use crate::datadir::identity::{self, Identity};
-use crate::datadir::marks::Mark;
-use crate::io::clock;
+use kontiki_client::clock;
+use kontiki_datadir::directory::{self, DataDirectory, DirectoryError, exists, explain};
+use kontiki_datadir::identity::{self, Identity};
+use kontiki_datadir::marks::Mark;
 
 const PART: &str = "removed.part";
 

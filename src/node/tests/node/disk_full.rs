@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::process::Command;
 
-use kontiki_node::datadir::log::WriteMode;
-use kontiki_node::datadir::segments::{DiskResponse, DiskSettings, DiskThread};
-use kontiki_node::io::{executor, mailbox};
+use kontiki_datadir::log::WriteMode;
+use kontiki_datadir::segments::{DiskResponse, DiskSettings, DiskThread};
+use kontiki_runtime::io::{executor, mailbox};
 
 const SIZE: u64 = 256 << 10;
 

@@ -2,6 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
+use kontiki_client::clock::Clock;
+use kontiki_datadir::directory::files_in;
+use kontiki_datadir::identity;
+use kontiki_datadir::log::{LogDone, LogJob, LogWriter, WriteMode};
+use kontiki_datadir::read::{read_from_disk, sync_files};
+use kontiki_datadir::segments::{DiskResponse, DiskSettings, DiskThread};
+use kontiki_datadir::survey::read_log;
 use kontiki_engine::base::{ClusterId, HardState, Incarnation, Index, MemberId, ShardId, Term};
 use kontiki_engine::checkpoint::{CheckpointId, Origin, Source, Writer};
 use kontiki_engine::frame;
@@ -14,17 +21,10 @@ use kontiki_engine::wal::{
     Appender, CommitStep, Geometry, LogIdentity, Outcome, PreparedSegment, Recovery, Replayed,
     SegmentFile, SegmentSequence,
 };
-use kontiki_node::datadir::directory::files_in;
-use kontiki_node::datadir::identity;
-use kontiki_node::datadir::log::{LogDone, LogJob, LogWriter, WriteMode};
-use kontiki_node::datadir::read::{read_from_disk, sync_files};
-use kontiki_node::datadir::segments::{DiskResponse, DiskSettings, DiskThread};
-use kontiki_node::datadir::survey::read_log;
-use kontiki_node::driver::active::LogBytes;
-use kontiki_node::driver::recovery::{self, GroupRecord, ShardPaths, Turns};
-use kontiki_node::io::clock::Clock;
-use kontiki_node::io::stats::CoreStats;
-use kontiki_node::io::{executor, mailbox};
+use kontiki_replica::driver::active::LogBytes;
+use kontiki_replica::driver::recovery::{self, GroupRecord, ShardPaths, Turns};
+use kontiki_runtime::io::stats::CoreStats;
+use kontiki_runtime::io::{executor, mailbox};
 
 const SEGMENT_SIZE_BYTES: u64 = 64 << 10;
 const TERM: Term = Term(1);

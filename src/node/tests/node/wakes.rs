@@ -6,9 +6,9 @@ use std::thread;
 use std::time::Duration;
 
 use kontiki_engine::base::prng::Prng;
-use kontiki_node::io::backend::Backend;
-use kontiki_node::io::executor::{Queue, run_on, spawn_local};
-use kontiki_node::io::mailbox::mailbox;
+use kontiki_runtime::io::backend::Backend;
+use kontiki_runtime::io::executor::{Queue, run_on, spawn_local};
+use kontiki_runtime::io::mailbox::mailbox;
 
 /// Number of wakes on each back end; `tools/test` sets more.
 const WAKES_VARIABLE: &str = "KONTIKI_WAKES";

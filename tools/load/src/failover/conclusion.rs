@@ -1,6 +1,7 @@
 //! Choice between the present timeouts and the best pair of a sweep. Pure.
 
-use super::choice::{Alternative, is_clearly_faster, present_name};
+use kontiki_client::advice::choice::{Alternative, is_clearly_faster, present_name};
+
 use super::opening::{failover_ns, spurious};
 use super::report::Times;
 use super::{Cell, Failovers};

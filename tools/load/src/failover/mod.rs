@@ -7,8 +7,6 @@
 //! threads of their own.
 
 mod check;
-#[path = "../../../../src/node/observe/advice/choice.rs"]
-mod choice;
 mod clients;
 mod conclusion;
 mod follower_puts;

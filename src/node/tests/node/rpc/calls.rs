@@ -16,8 +16,8 @@ use kontiki_engine::shard::event::{
 };
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::pb::health;
-use kontiki_node::limits::EDGE_PIECE_PAUSE;
-use kontiki_node::rpc::EdgeConfig;
+use kontiki_serve::limits::EDGE_PIECE_PAUSE;
+use kontiki_serve::rpc::EdgeConfig;
 use prost::Message;
 
 const PUT: &str = "/etcdserverpb.KV/Put";

@@ -15,8 +15,8 @@ use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::keyspace::txn::PlanJob;
 use kontiki_engine::shard::event::{ReadRequest, Refusal, Request, Response};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
-use kontiki_node::limits::{EDGE_STALL_MS_SHORT, EDGE_TICK_MS};
-use kontiki_node::rpc::EdgeConfig;
+use kontiki_serve::limits::{EDGE_STALL_MS_SHORT, EDGE_TICK_MS};
+use kontiki_serve::rpc::EdgeConfig;
 
 use super::support::{Core, call, finish, frame, head, run, settle, with_time};
 

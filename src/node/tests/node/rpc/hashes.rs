@@ -10,8 +10,8 @@ use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::keyspace::version_scan::{ScanJob, ScanRequest, ScanResponse, VersionScan};
 use kontiki_engine::shard::event::{LocalRequest, ReadRequest, Refusal, Request, Response};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
-use kontiki_node::limits::RECIPE_PAUSE;
-use kontiki_node::rpc::{EdgeConfig, serve_recipes};
+use kontiki_serve::limits::RECIPE_PAUSE;
+use kontiki_serve::rpc::{EdgeConfig, serve_recipes};
 
 use super::support::{Core, call, run, settle};
 

@@ -5,19 +5,20 @@ use std::rc::Rc;
 use std::sync::mpsc;
 use std::time::Duration;
 
+use kontiki_client::clock::Clock;
 use kontiki_engine::base::CoreId;
 use kontiki_engine::keyspace::request::RangeResponse;
 use kontiki_engine::shard::event::{LocalRequest, ReadRequest, Refusal, Request, Response, Status};
-use kontiki_node::driver::router::{Doorbell, Outbound, Router};
-use kontiki_node::io::client_stream::ClientStream;
-use kontiki_node::io::clock::Clock;
-use kontiki_node::io::executor::{self, Queue};
-use kontiki_node::io::net::{self, Sharing};
-use kontiki_node::limits::{
+use kontiki_replica::driver::router::{Doorbell, Outbound, Router};
+use kontiki_runtime::io::client_stream::ClientStream;
+use kontiki_runtime::io::core_clock::CoreClock;
+use kontiki_runtime::io::executor::{self, Queue};
+use kontiki_runtime::io::net::{self, Sharing};
+use kontiki_serve::limits::{
     EDGE_HTTP1_BODY_BYTES_MAX, EDGE_HTTP1_HEAD_BYTES_MAX, EDGE_HTTP1_HEADERS_MAX,
     EDGE_HTTP1_IDLE_MS_MAX, EDGE_HTTP1_LINGER_BYTES_MAX, EDGE_HTTP1_LINGER_MS_MAX,
 };
-use kontiki_node::rpc::{Allowed, CoreClock, Edge, EdgeConfig, serve_connection};
+use kontiki_serve::rpc::{Allowed, Edge, EdgeConfig, serve_connection};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::task::JoinHandle;
 

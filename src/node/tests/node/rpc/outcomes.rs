@@ -13,7 +13,7 @@ use kontiki_engine::shard::event::{Refusal, Request, Response, WriteRequest};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::pb::etcdserverpb::request_op::Request as Operation;
 use kontiki_etcd::api::pb::etcdserverpb::response_op::Response as Outcome;
-use kontiki_node::rpc::EdgeConfig;
+use kontiki_serve::rpc::EdgeConfig;
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

@@ -6,8 +6,9 @@ use bytes::Bytes;
 use h2::client::ResponseFuture;
 use kontiki_engine::shard::event::{LeaseResponse, Request, Response, WriteRequest};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
-use kontiki_node::limits::{EDGE_CONGESTED_REQUESTS, EDGE_STALL_MS_MAX, EDGE_STREAMS_MAX};
-use kontiki_node::rpc::EdgeConfig;
+use kontiki_replica::limits::EDGE_CONGESTED_REQUESTS;
+use kontiki_serve::limits::{EDGE_STALL_MS_MAX, EDGE_STREAMS_MAX};
+use kontiki_serve::rpc::EdgeConfig;
 
 use super::support::{Core, call, finish, frame, head, run, settle, with_time};
 

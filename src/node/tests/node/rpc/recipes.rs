@@ -14,9 +14,9 @@ use kontiki_engine::shard::event::{
 };
 use kontiki_etcd::api::pb::v3electionpb::{LeaderRequest, LeaderResponse};
 use kontiki_etcd::api::pb::v3lockpb::{LockRequest, LockResponse};
-use kontiki_node::driver::demand::Demand;
-use kontiki_node::limits::{RECIPE_PAUSE, RECIPE_RENEWAL};
-use kontiki_node::rpc::{EdgeConfig, serve_recipes, serve_watches};
+use kontiki_replica::driver::demand::Demand;
+use kontiki_serve::limits::{RECIPE_PAUSE, RECIPE_RENEWAL};
+use kontiki_serve::rpc::{EdgeConfig, serve_recipes, serve_watches};
 use prost::Message;
 
 use super::support::{Core, finish, frame, head, run, settle};

@@ -5,16 +5,17 @@ use std::rc::Rc;
 use std::sync::mpsc;
 
 use bytes::Bytes;
+use kontiki_client::clock::Clock;
 use kontiki_engine::base::CoreId;
 use kontiki_engine::keyspace::request::{KeyValue, PutResponse, RangeResponse};
 use kontiki_engine::shard::event::{Answer, Header, ReadRequest, Request, Response};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
-use kontiki_node::driver::router::{Doorbell, Outbound, Router};
-use kontiki_node::io::client_stream::ClientStream;
-use kontiki_node::io::clock::Clock;
-use kontiki_node::io::executor::{self, Queue};
-use kontiki_node::io::net::{self, Sharing};
-use kontiki_node::rpc::{CoreClock, Edge, EdgeConfig, serve_connection};
+use kontiki_replica::driver::router::{Doorbell, Outbound, Router};
+use kontiki_runtime::io::client_stream::ClientStream;
+use kontiki_runtime::io::core_clock::CoreClock;
+use kontiki_runtime::io::executor::{self, Queue};
+use kontiki_runtime::io::net::{self, Sharing};
+use kontiki_serve::rpc::{Edge, EdgeConfig, serve_connection};
 
 use super::support::{IDENTITY, call, run};
 

@@ -17,9 +17,10 @@ use kontiki_engine::base::{ClusterId, CoreId, Instant, MemberId, Term};
 use kontiki_engine::shard::event::{
     Answer, ClientRequest, Header, Identity, Refusal, Request, Response,
 };
-use kontiki_node::driver::router::{Doorbell, Outbound, Router};
-use kontiki_node::limits::EDGE_PIECE_PAUSE;
-use kontiki_node::rpc::{Client, Clock, Edge, EdgeConfig, serve_connection};
+use kontiki_replica::driver::router::{Doorbell, Outbound, Router};
+use kontiki_runtime::io::core_clock::Clock;
+use kontiki_serve::limits::EDGE_PIECE_PAUSE;
+use kontiki_serve::rpc::{Client, Edge, EdgeConfig, serve_connection};
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::task::JoinHandle;
@@ -86,7 +87,7 @@ impl Clock for SharedClock {
 /// tokio's in-memory stream with the traits of the server's streams.
 pub(crate) struct Socket(pub DuplexStream);
 
-impl kontiki_node::io::client_stream::Duplex for Socket {}
+impl kontiki_runtime::io::client_stream::Duplex for Socket {}
 
 impl futures_lite::AsyncRead for Socket {
     fn poll_read(

@@ -8,7 +8,8 @@ use kontiki_engine::shard::event::{AuthResponse, Caller, Changes, Response};
 use kontiki_etcd::api::jwt::{Claims, Jwt};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::pb::etcdserverpb::watch_request::RequestUnion;
-use kontiki_node::rpc::{Clock, EdgeConfig, SignedTokens, serve_watches};
+use kontiki_runtime::io::core_clock::Clock;
+use kontiki_serve::rpc::{EdgeConfig, SignedTokens, serve_watches};
 
 use super::support::{Core, SharedClock, call, frame, head, run, settle};
 
@@ -85,7 +86,7 @@ fn password_is_set_during_login() {
         .into_iter();
         let reply = run(async {
             let core = Core::start(EdgeConfig::default(), move |_| responses.next());
-            tokio::task::spawn_local(kontiki_node::rpc::serve_recipes(core.edge.clone()));
+            tokio::task::spawn_local(kontiki_serve::rpc::serve_recipes(core.edge.clone()));
             let (client, _server) = core.client().await;
             let login = pb::AuthenticateRequest {
                 name: "ann".into(),

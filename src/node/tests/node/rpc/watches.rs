@@ -14,13 +14,13 @@ use kontiki_engine::shard::event::{Changes, Header, ReadRequest, Refusal, Reques
 use kontiki_engine::shard::feed::Batch;
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::pb::etcdserverpb::watch_request::RequestUnion;
-use kontiki_node::driver::demand::{Demand, Offer};
-use kontiki_node::limits::{
+use kontiki_replica::driver::demand::{Demand, Offer};
+use kontiki_serve::limits::{
     EDGE_PIECE_PAUSE, EDGE_STALL_MS_SHORT, WATCH_BACKLOG_GRACE, WATCH_LEADER_LOOK,
     WATCH_ROUND_PAUSE, WATCH_SLICE_EVENTS_MAX, WATCH_SLICE_WATCHES_MAX, WATCH_STREAM_BYTES_MAX,
     WATCH_WRITE_DELAY_MAX, WATCHES_READING_MAX,
 };
-use kontiki_node::rpc::{EdgeConfig, serve_watches};
+use kontiki_serve::rpc::{EdgeConfig, serve_watches};
 use prost::Message;
 use tokio::task::JoinHandle;
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures_lite::future::or;
 use kontiki_engine::shard::event::{Caller, Response};
-use kontiki_node::limits::EDGE_STALL_MS_MAX;
-use kontiki_node::rpc::{Allowed, EdgeConfig, serve_watches};
+use kontiki_serve::limits::EDGE_STALL_MS_MAX;
+use kontiki_serve::rpc::{Allowed, EdgeConfig, serve_watches};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
 use super::support::{Core, run, settle};

@@ -10,8 +10,8 @@ use kontiki_engine::base::{FeatureLevel, Incarnation, Index, MemberId};
 use kontiki_engine::keyspace::request::{DeleteRangeResponse, KeyValue};
 use kontiki_engine::raft::{Body, PeerIncarnations};
 use kontiki_engine::shard::event::{Admission, Header, PeerMessage, Response};
-use kontiki_node::io::executor::{Queue, sleep, spawn_local, timeout};
-use kontiki_node::transport::TransportEvent;
+use kontiki_replica::transport::TransportEvent;
+use kontiki_runtime::io::executor::{Queue, sleep, spawn_local, timeout};
 
 use super::messages::{append, block, heartbeat};
 use super::net::{

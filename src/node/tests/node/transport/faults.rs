@@ -11,8 +11,8 @@ use kontiki_engine::shard::event::{
     Header, LeaseRequest, LeaseResponse, PeerMessage, Response, WriteRequest,
 };
 use kontiki_node::config::{TlsSettings, TlsVersion};
-use kontiki_node::tls::Tls;
-use kontiki_node::transport::{TransportConfig, TransportEvent, join};
+use kontiki_replica::transport::{TransportConfig, TransportEvent, join};
+use kontiki_runtime::tls::Tls;
 use socket2::{Domain, Socket, Type};
 
 use super::messages::{append, heartbeat};

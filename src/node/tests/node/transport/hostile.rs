@@ -11,9 +11,9 @@ use kontiki_engine::base::{HardState, Index, Instant, MemberId, ShardId, Term};
 use kontiki_engine::frame::FrameEncoder;
 use kontiki_engine::raft::{self, Body, LogTerms, Membership, Message, Raft};
 use kontiki_engine::shard::event::{Admission, PeerMessage};
-use kontiki_node::io::executor::sleep;
-use kontiki_node::transport::TransportEvent;
-use kontiki_node::transport::wire::{attachment, encode};
+use kontiki_replica::transport::TransportEvent;
+use kontiki_replica::transport::wire::{attachment, encode};
+use kontiki_runtime::io::executor::sleep;
 
 use super::messages::{append, heartbeat};
 use super::net::{

@@ -9,9 +9,9 @@ use kontiki_engine::base::checksum::crc32c;
 use kontiki_engine::base::{ClusterId, Incarnation, MemberId, ShardId};
 use kontiki_engine::raft::Body;
 use kontiki_engine::shard::event::PeerMessage;
-use kontiki_node::io::executor::{run, sleep, timeout};
-use kontiki_node::io::net::{Listener, Sharing, open};
-use kontiki_node::transport::{Transport, TransportConfig, TransportEvent};
+use kontiki_replica::transport::{Transport, TransportConfig, TransportEvent};
+use kontiki_runtime::io::executor::{run, sleep, timeout};
+use kontiki_runtime::io::net::{Listener, Sharing, open};
 
 /// Nothing on loopback takes so long.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use futures_lite::future::zip;
 use futures_lite::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
-use kontiki_node::io::executor::{Queue, Task, sleep, spawn_local, timeout};
-use kontiki_node::io::net::TcpStream;
+use kontiki_runtime::io::executor::{Queue, Task, sleep, spawn_local, timeout};
+use kontiki_runtime::io::net::TcpStream;
 
 use super::net::{PATIENCE, listen};
 

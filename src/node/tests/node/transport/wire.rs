@@ -16,7 +16,7 @@ use kontiki_engine::shard::event::{
     Header, LeaseRequest, PeerMessage, Refusal, Response, WriteRequest,
 };
 use kontiki_etcd::api::forward::Unreadable;
-use kontiki_node::transport::wire::{PROTOCOL_VERSIONS, WireError, attachment, decode, encode};
+use kontiki_replica::transport::wire::{PROTOCOL_VERSIONS, WireError, attachment, decode, encode};
 
 use super::messages;
 

@@ -9,7 +9,7 @@ use super::support::{Core, call, call_raw, finish, frame, head, run, settle};
 use kontiki_engine::keyspace::request::{KeyValue, PutResponse, RangeResponse};
 use kontiki_engine::shard::event::{ReadRequest, Refusal, Request, Response};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
-use kontiki_node::rpc::EdgeConfig;
+use kontiki_serve::rpc::EdgeConfig;
 use proptest::prelude::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
@@ -272,7 +272,8 @@ fn reset_flood() {
         while !server.is_finished() {
             assert!(stream < 40_000, "the flood is never stopped");
             // A congested connection is read again when the shard responds, at the latest at a deadline.
-            while core.unanswered.borrow().len() >= kontiki_node::limits::EDGE_CONGESTED_REQUESTS {
+            while core.unanswered.borrow().len() >= kontiki_replica::limits::EDGE_CONGESTED_REQUESTS
+            {
                 core.answer_oldest(Err(kontiki_engine::shard::event::Refusal::TimedOut));
             }
             let mut bytes = http2_frame(1, 4, stream, &block);

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use kontiki_engine::keyspace::request::{KeyValue, RangeResponse};
 use kontiki_engine::shard::event::{ReadRequest, Request, Response};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
-use kontiki_node::limits::EDGE_PIECE_PAUSE;
-use kontiki_node::rpc::EdgeConfig;
+use kontiki_serve::limits::EDGE_PIECE_PAUSE;
+use kontiki_serve::rpc::EdgeConfig;
 use tokio::io::AsyncWriteExt;
 
 use super::{PREFACE, PUT, RANGE, accept, header_block, http2_frame, large, put, still_serves};

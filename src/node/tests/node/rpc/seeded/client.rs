@@ -82,7 +82,7 @@ impl Client {
         } else {
             1
         };
-        let known = || kontiki_node::rpc::Client {
+        let known = || kontiki_serve::rpc::Client {
             address: Some(([10, 0, 0, host], 1).into()),
             ..Default::default()
         };

@@ -14,7 +14,7 @@ use kontiki_engine::shard::event::{
     ClientRequest, LeaseRequest, LeaseResponse, ReadRequest, Refusal, Request, Response,
     WriteRequest,
 };
-use kontiki_node::rpc::EdgeConfig;
+use kontiki_serve::rpc::EdgeConfig;
 
 use self::call::{Call, End, Fault, Kind, LISTED_KEYS, Protocol, VALUE};
 use self::client::Client;

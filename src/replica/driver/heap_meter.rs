@@ -1,0 +1,67 @@
+//! The driver's part of defragmentation: measures the heap for one shard, and sets the allocator up as the shard decides.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use kontiki_engine::base::Instant;
+use kontiki_engine::base::limits::{MEMORY_MEASURE_IDLE, MIB};
+use kontiki_engine::shard::{HeapEffects, HeapUsage};
+
+use kontiki_runtime::io::heap::{self, CacheBypass};
+
+/// Bytes that a core allocates or frees before it measures the memory early.
+const MEASURE_TURNOVER_BYTES: u64 = 2 * MIB;
+
+/// See [`HeapUsage::freed_bytes`].
+static FREED_BYTES: AtomicU64 = AtomicU64::new(0);
+
+#[derive(Default)]
+pub(super) struct HeapMeter {
+    /// Last measurement.
+    pub(super) usage: HeapUsage,
+    measured_at: Instant,
+    /// Values of [`heap::thread_turnover_bytes`] and of the shard's freed bytes at that time.
+    turnover_bytes: u64,
+    freed_bytes: u64,
+    /// Held during a pass.
+    bypass: Option<CacheBypass>,
+}
+
+impl HeapMeter {
+    /// Returns whether the last measurement may be stale. A measurement costs as much as a put.
+    pub(super) fn is_due(&self, now: Instant) -> bool {
+        self.has_turnover()
+            || now.since(self.measured_at) >= MEMORY_MEASURE_IDLE
+            || self.usage.has_other_pass
+            || CacheBypass::count() > 0
+    }
+
+    pub(super) fn has_turnover(&self) -> bool {
+        heap::thread_turnover_bytes() - self.turnover_bytes >= MEASURE_TURNOVER_BYTES
+    }
+
+    /// Completes the measurement that has just returned `used_bytes`.
+    pub(super) fn measure(&mut self, used_bytes: u64, freed_bytes: u64, now: Instant) -> HeapUsage {
+        (self.measured_at, self.turnover_bytes) = (now, heap::thread_turnover_bytes());
+        let before = std::mem::replace(&mut self.freed_bytes, freed_bytes);
+        // The keyspace of an installed checkpoint counts from zero.
+        let freed = self.freed_bytes.saturating_sub(before);
+        self.usage = HeapUsage {
+            used_bytes,
+            hole_bytes: heap::hole_bytes(),
+            free_page_bytes: heap::free_page_bytes(),
+            freed_bytes: FREED_BYTES.fetch_add(freed, Ordering::Relaxed) + freed,
+            large_bytes: heap::large_bytes(),
+            has_other_pass: CacheBypass::count() > usize::from(self.bypass.is_some()),
+        };
+        self.usage
+    }
+
+    pub(super) fn perform(&mut self, effects: HeapEffects) {
+        if effects.has_pass != self.bypass.is_some() {
+            self.bypass = effects.has_pass.then(CacheBypass::begin);
+        }
+        if effects.releases_pages {
+            heap::release_free_pages_in_background();
+        }
+    }
+}

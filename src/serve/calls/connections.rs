@@ -1,0 +1,139 @@
+//! Client connections as their calls see them: the client, and its place among the connections of the member.
+
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::Context;
+
+use super::edge::Edge;
+use crate::budget::{Held, Share, Urgency};
+use crate::limits::{EDGE_CONNECTION_BYTES, EDGE_HTTP1_BYTES, EDGE_TLS_BYTES};
+use crate::observe::counters::count;
+use kontiki_runtime::io::doorbell::store_waker;
+
+/// Facts about a connection that its listener and its handshake have decided.
+#[derive(Clone, Debug, Default)]
+pub struct Client {
+    pub offer: Offer,
+    pub address: Option<SocketAddr>,
+    pub has_tls: bool,
+    /// Name in the verified certificate of the client, if that counts as a user.
+    pub common_name: Option<Arc<str>>,
+}
+
+/// Requests that a listener accepts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Offer {
+    #[default]
+    Everything,
+    /// gRPC, while HTTP has listeners of its own.
+    Calls,
+    /// Pages and the JSON gateway.
+    Http,
+    /// Pages for probes, and no keys.
+    Probes,
+}
+
+impl Edge {
+    /// Connections that are open.
+    #[must_use]
+    pub fn connection_count(&self) -> usize {
+        self.notes.counters.connections.get() as usize
+    }
+
+    /// Returns the number of further connections that the member takes.
+    #[must_use]
+    pub fn connections_free(&self) -> usize {
+        let open = self.config.loads.connections.load(Ordering::Relaxed);
+        self.config.connections_max.saturating_sub(open)
+    }
+
+    /// Counts a new connection, unless there are too many or the core stops.
+    pub(crate) fn admit(self: &Rc<Self>, client: &Client) -> Option<Admission> {
+        let admission = self.reserve(client.address)?;
+        admission.count_memory(client);
+        count(&self.notes.counters.accepted);
+        Some(admission)
+    }
+
+    /// Takes a place among the connections, unless there are too many or the core stops.
+    pub(crate) fn reserve(self: &Rc<Self>, address: Option<SocketAddr>) -> Option<Admission> {
+        if self.is_stopping() {
+            count(&self.notes.counters.refused);
+            return None;
+        }
+        if self.connections_free() == 0 {
+            let error = format!(
+                "the limit of {} client connections is reached; it depends on the limit of file descriptors: raise \
+                 LimitNOFILE or ulimit -n, or find the client that leaks connections",
+                self.config.connections_max
+            );
+            self.notes.rejected(address, &error);
+            return None;
+        }
+        if !self.budget.admits(
+            Share::Connections,
+            EDGE_CONNECTION_BYTES as u64,
+            Urgency::Low,
+        ) {
+            let error = "client connections exceed their memory budget: raise --memory-budget-bytes, or find the \
+                         client that leaks connections";
+            self.notes.rejected(address, error);
+            return None;
+        }
+        Some(self.admit_moved(&Client::default()))
+    }
+
+    /// Counts a connection that another core had admitted.
+    pub(crate) fn admit_moved(self: &Rc<Self>, client: &Client) -> Admission {
+        count(&self.notes.counters.connections);
+        let all = &self.config.loads.connections;
+        all.fetch_add(1, Ordering::Relaxed);
+        let admission = Admission {
+            edge: Rc::clone(self),
+            slot: self.connections.borrow_mut().insert(None),
+            held: self.budget.hold(Share::Connections),
+        };
+        admission.count_memory(client);
+        admission
+    }
+}
+
+/// The place of one connection among those of its core; given back on drop.
+pub(crate) struct Admission {
+    edge: Rc<Edge>,
+    slot: usize,
+    held: Held,
+}
+
+impl Admission {
+    /// Counts the buffers that the HTTP/1.1 library keeps.
+    pub(crate) fn count_http1(&self) {
+        self.held.add(EDGE_HTTP1_BYTES);
+    }
+
+    fn count_memory(&self, client: &Client) {
+        let tls_bytes = if client.has_tls { EDGE_TLS_BYTES } else { 0 };
+        self.held.set(EDGE_CONNECTION_BYTES + tls_bytes);
+    }
+
+    /// Whether the core is stopping; if not, the task is woken when it does.
+    pub(crate) fn is_stopping(&self, cx: &Context<'_>) -> bool {
+        if self.edge.is_stopping() {
+            return true;
+        }
+        store_waker(&mut self.edge.connections.borrow_mut()[self.slot], cx);
+        false
+    }
+}
+
+impl Drop for Admission {
+    fn drop(&mut self) {
+        self.edge.connections.borrow_mut().remove(self.slot);
+        let open = &self.edge.notes.counters.connections;
+        open.set(open.get() - 1);
+        let all = &self.edge.config.loads.connections;
+        all.fetch_sub(1, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,346 @@
+//! One HTTP/1.1 connection, for people, probes and load balancers.
+//!
+//! Runs as one task on the core that accepted it, one request at a time. The library has no timers of its own; a
+//! connection whose client stalls is closed. An idle one stays, unless connections are scarce. Requests that no path
+//! sees, such as malformed ones, end their connection with etcd's response. After an upgrade, the connection carries one
+//! call as a WebSocket.
+
+mod body;
+mod line;
+mod progress;
+mod upgrade;
+
+use std::cell::Cell;
+use std::error::Error;
+use std::future::poll_fn;
+use std::io::{self, IoSlice};
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Poll, ready};
+use std::time::Duration;
+
+use http::{HeaderName, HeaderValue, Method, StatusCode, Version, header};
+use hyper::body::{Body, Incoming};
+use hyper::server::conn::http1::Builder;
+use hyper::service::service_fn;
+
+use self::body::ResponseBody;
+use self::line::Line;
+use self::progress::{Phase, Progress, Serving};
+use crate::budget::Share;
+use crate::budget::stall::StallClock;
+use crate::calls::connections::Admission;
+use crate::calls::connections::Client;
+use crate::calls::edge::Edge;
+use crate::limits::{
+    EDGE_HTTP1_HEAD_BYTES_MAX, EDGE_HTTP1_HEADERS_MAX, EDGE_HTTP1_IDLE_MS_MAX,
+    EDGE_HTTP1_LINGER_BYTES_MAX, EDGE_HTTP1_LINGER_MS_MAX, EDGE_STALL_MS_SHORT, EDGE_TICK_MS,
+};
+use crate::observe::counters::count;
+use crate::web::gateway::{self, WebSocketCall};
+use crate::web::http::{self as rules, Refusal};
+use crate::web::pages::{PageRequest, Pages, Reply};
+use crate::wire::Wire;
+use kontiki_runtime::io::client_stream::Duplex;
+
+/// Requests of one connection.
+struct Service {
+    edge: Rc<Edge>,
+    address: Option<SocketAddr>,
+    pages: Pages,
+    progress: Rc<Progress>,
+    /// Set when the body of a request was not read to its end.
+    left_body: Cell<bool>,
+    /// Call that follows the response to an upgrade.
+    upgraded: Cell<Option<WebSocketCall>>,
+}
+
+/// Serves a connection that does not speak HTTP/2.
+pub(super) async fn serve<IO>(wire: Wire<IO>, edge: Rc<Edge>, admission: Admission, client: Client)
+where
+    IO: Duplex + 'static,
+{
+    admission.count_http1();
+    let requests = Rc::new(Service {
+        edge: Rc::clone(&edge),
+        upgraded: Cell::new(None),
+        address: client.address,
+        pages: Pages::new(Rc::clone(&edge), &client),
+        progress: Rc::default(),
+        left_body: Cell::new(false),
+    });
+    let service = service_fn(|request| {
+        let requests = Rc::clone(&requests);
+        // Before the library reads the body.
+        let serving = Serving::begin(&requests.progress);
+        async move { requests.serve(request, serving).await }
+    });
+    let mut connection = Builder::new()
+        .header_read_timeout(None)
+        // A script that closes its sending side after the request still wants the answer.
+        .half_close(true)
+        // Scripts look for headers as etcd writes them.
+        .title_case_headers(true)
+        // Otherwise the library copies each chunk, and keeps the room of the largest.
+        .writev(true)
+        .max_buf_size(EDGE_HTTP1_HEAD_BYTES_MAX)
+        .max_header_size(EDGE_HTTP1_HEAD_BYTES_MAX)
+        .max_headers(EDGE_HTTP1_HEADERS_MAX)
+        .serve_connection(Line::new(wire, Rc::clone(&requests.progress)), service);
+    let idle = Duration::from_millis(EDGE_HTTP1_IDLE_MS_MAX);
+    let tick = Duration::from_millis(EDGE_TICK_MS);
+    let mut timer = edge.clock.sleep(tick);
+    requests
+        .progress
+        .stall
+        .set(StallClock::started(edge.clock.now()));
+    let (mut stopping, mut is_parked) = (false, false);
+    let ended = poll_fn(|cx| {
+        if !stopping && admission.is_stopping(cx) {
+            stopping = true;
+            Pin::new(&mut connection).graceful_shutdown();
+        }
+        if let Poll::Ready(ended) = Pin::new(&mut connection).poll(cx) {
+            return Poll::Ready(Some(ended));
+        }
+        let progress = &requests.progress;
+        if is_parked && !progress.is_between_requests() {
+            // The time of a request begins with its first byte.
+            is_parked = false;
+            progress.stall.set(StallClock::started(edge.clock.now()));
+            timer = edge.clock.sleep(tick);
+        }
+        while timer.as_mut().poll(cx).is_ready() {
+            let stall = progress.stall(edge.clock.now());
+            let (phase, is_blocked) = (progress.phase.get(), progress.is_blocked.get());
+            let is_over = stall.0 >= idle
+                || stall.is_fatal(edge.needs_http1_memory(phase == Phase::Receiving, is_blocked));
+            is_parked = progress.is_between_requests();
+            if is_over && phase == Phase::Serving && !is_blocked {
+                // A late response is no stall of the client. The next turn checks whether the client has gone.
+                progress.phase.set(Phase::Calling);
+                cx.waker().wake_by_ref();
+            } else if is_over && (!is_parked || are_connections_scarce(&edge)) {
+                // An idle connection stays if it can: a close races with the next request, which many clients do not retry.
+                return Poll::Ready(None);
+            }
+            timer = edge.clock.sleep(match phase {
+                _ if is_parked => idle,
+                Phase::Calling if !is_blocked => Duration::from_millis(EDGE_STALL_MS_SHORT),
+                _ => tick,
+            });
+        }
+        Poll::Pending
+    })
+    .await;
+    let Some(ended) = ended else {
+        return;
+    };
+    let refusal = ended.as_ref().err().and_then(refusal);
+    if refusal.is_some() {
+        count(&edge.counters().expelled);
+    } else if ended.is_err() {
+        return;
+    }
+    let parts = connection.into_parts();
+    let mut wire = parts.io.into_wire();
+    let upgraded = requests.upgraded.take();
+    let is_client_sending = refusal.is_some()
+        || upgraded.is_some()
+        || requests.left_body.get()
+        || !parts.read_buf.is_empty()
+        || !wire.unread().is_empty();
+    if let Some(call) = upgraded {
+        // Boxed, so that other connections do not carry its state.
+        Box::pin(call.serve(&edge, &admission, &mut wire, parts.read_buf.into())).await;
+    }
+    let closing = async {
+        // Ignore errors: the client closed the connection first.
+        let _ = close(wire, refusal, is_client_sending).await;
+    };
+    let linger = Duration::from_millis(EDGE_HTTP1_LINGER_MS_MAX);
+    futures_lite::future::or(closing, edge.clock.sleep(linger)).await;
+}
+
+/// Returns whether more than half of the connections, or of their memory, are in use.
+fn are_connections_scarce(edge: &Edge) -> bool {
+    edge.connections_free() < edge.config.connections_max / 2
+        || edge.budget.is_half_full(Share::Connections)
+}
+
+/// Returns the response to a request that was refused; none when the connection broke.
+fn refusal(error: &hyper::Error) -> Option<Refusal> {
+    let by_service = error.source().and_then(|source| source.downcast_ref());
+    if let Some(refusal) = by_service {
+        Some(*refusal)
+    } else if error.is_parse_too_large() {
+        Some(Refusal::HeadTooLarge)
+    } else if error.is_parse() || error.is_incomplete_message() {
+        Some(Refusal::Malformed)
+    } else {
+        None
+    }
+}
+
+/// Closes a connection in stages: our side first, and the socket once the client has ended its own.
+///
+/// A socket that is closed while the client sends answers with a reset, and a client that gets one drops the response
+/// before reading it.
+async fn close<IO>(
+    mut wire: Wire<IO>,
+    refusal: Option<Refusal>,
+    is_client_sending: bool,
+) -> io::Result<()>
+where
+    IO: Duplex,
+{
+    if let Some(refusal) = refusal {
+        let response = refusal.response();
+        poll_fn(|cx| wire.poll_append(cx, &[IoSlice::new(response.as_bytes())])).await?;
+    }
+    poll_fn(|cx| wire.poll_finish(cx)).await?;
+    if !is_client_sending {
+        return Ok(());
+    }
+    let mut dropped_bytes = 0;
+    poll_fn(|cx| {
+        wire.begin_turn();
+        while dropped_bytes < EDGE_HTTP1_LINGER_BYTES_MAX {
+            ready!(wire.poll_unread(cx))?;
+            let unread_bytes = wire.unread().len();
+            if unread_bytes == 0 {
+                break;
+            }
+            wire.consume(unread_bytes);
+            dropped_bytes += unread_bytes;
+        }
+        Poll::Ready(Ok(()))
+    })
+    .await
+}
+
+impl Service {
+    async fn serve(
+        &self,
+        request: http::Request<Incoming>,
+        serving: Serving,
+    ) -> Result<http::Response<ResponseBody>, Refusal> {
+        let (head, body) = request.into_parts();
+        let hosts = head.headers.get_all(header::HOST).iter();
+        let needs_host = head.version == Version::HTTP_11 && head.method != Method::CONNECT;
+        rules::check_hosts(hosts.map(HeaderValue::as_bytes), needs_host)?;
+        // A client that waits for leave to send its body is spared it, as with etcd.
+        let is_waiting = !body.is_end_stream()
+            && head.version == Version::HTTP_11
+            && head
+                .headers
+                .get(header::EXPECT)
+                .is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"));
+        let mut kept = self.pages.body_for(
+            head.method.as_str(),
+            head.uri.path(),
+            body.size_hint().exact(),
+        );
+        if kept.is_some() && body.is_end_stream() && upgrade::is_wanted(&head) {
+            return Ok(self.upgrade(&head, serving));
+        }
+        let is_read = match &mut kept {
+            Some(kept) => body::collect(body, kept, &self.progress).await?,
+            None => {
+                self.progress.phase.set(Phase::Skipping);
+                !is_waiting && body::skip(body).await
+            }
+        };
+        self.progress.phase.set(Phase::Serving);
+        if kept.is_some()
+            && gateway::find_method(head.uri.path()).is_ok_and(|method| method.may_last())
+        {
+            self.progress.phase.set(Phase::Calling);
+        }
+        let reply = self
+            .pages
+            .answer(&page_request(&head, self.address), kept)
+            .await;
+        if reply.pieces.as_ref().is_some_and(|pieces| pieces.may_last) {
+            self.progress.phase.set(Phase::Calling);
+        }
+        let mut response = respond(reply, serving);
+        if !is_read {
+            self.left_body.set(true);
+            let close = HeaderValue::from_static("close");
+            response.headers_mut().insert(header::CONNECTION, close);
+        }
+
+        Ok(response)
+    }
+
+    /// Responds to a request for a WebSocket. If it is accepted, the library ends after the response.
+    fn upgrade(
+        &self,
+        head: &http::request::Parts,
+        serving: Serving,
+    ) -> http::Response<ResponseBody> {
+        let (request, config) = (page_request(head, self.address), &self.edge.config);
+        let accepted = match rules::rejection(config, request.authority, request.origin) {
+            Some(page) => Err(page),
+            None => upgrade::accept(head, &request, &config.origins),
+        };
+        match accepted {
+            Ok((call, headers)) => {
+                self.upgraded.set(Some(call));
+                let mut response = http::Response::new(ResponseBody::Whole(None));
+                *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+                *response.headers_mut() = headers;
+                response
+            }
+            Err(page) => respond(page.into(), serving),
+        }
+    }
+}
+
+fn page_request(head: &http::request::Parts, address: Option<SocketAddr>) -> PageRequest<'_> {
+    let header = |name: &str| {
+        let value = head.headers.get(name);
+        value.and_then(|value| value.to_str().ok())
+    };
+    // The target counts before the header when it names a host itself.
+    let authority = head.uri.authority().map(http::uri::Authority::as_str);
+    PageRequest {
+        address,
+        verb: head.method.as_str(),
+        path: head.uri.path(),
+        query: head.uri.query(),
+        authority: authority.or_else(|| header("host")).unwrap_or_default(),
+        // An origin that is not ASCII must not count as none.
+        origin: head
+            .headers
+            .get(header::ORIGIN)
+            .map(|value| value.to_str().unwrap_or_default()),
+        token: header("grpc-metadata-token").or_else(|| header("authorization")),
+        needs_leader: header("grpc-metadata-hasleader") == Some("true"),
+        content_type: header("content-type").unwrap_or_default(),
+        is_chunked: true,
+    }
+}
+
+fn respond(Reply { page, pieces }: Reply, serving: Serving) -> http::Response<ResponseBody> {
+    let mut response = http::Response::new(ResponseBody::Whole(None));
+    *response.status_mut() = StatusCode::from_u16(page.status).expect("pages have valid statuses");
+    for (name, value) in page.fields() {
+        if let Ok(value) = HeaderValue::from_str(value) {
+            response
+                .headers_mut()
+                .insert(HeaderName::from_static(name), value);
+        }
+    }
+    if let Some(pieces) = pieces {
+        *response.body_mut() = ResponseBody::Pieces {
+            pieces,
+            _serving: serving,
+        };
+    } else if !page.body.is_empty() {
+        *response.body_mut() = ResponseBody::Whole(Some(page.body.into()));
+    }
+    response
+}
