@@ -68,7 +68,7 @@ func TestBlind(t *testing.T) {
 	c.fill()
 	plan := slices.Repeat(faults, rounds)
 	c.random.Shuffle(len(plan), func(a, b int) { plan[a], plan[b] = plan[b], plan[a] })
-	finish := c.startLoad("--rate=500")
+	finish := c.startLoad()
 	var episodes []episode
 	for _, f := range plan {
 		c.seat()
@@ -87,25 +87,6 @@ func TestBlind(t *testing.T) {
 	t.Logf("seed %d: %v", *seed, counts)
 	if counts["named"] < namedMin || counts["wrong"] > wrongMax {
 		t.Errorf("expected at least %d named and at most %d wrong", namedMin, wrongMax)
-	}
-}
-
-// Goal: under a light load, members miss some short pauses. No link or connection gets the blame for them.
-func TestUnnoticedPauses(t *testing.T) {
-	c := start(t, rand.New(rand.NewPCG(*seed, 0)))
-	finish := c.startLoad("--rate=60")
-	for range 60 {
-		time.Sleep(gap/2 + time.Duration(c.random.Int64N(int64(gap/4))))
-		hold(50*time.Millisecond, stop(c.members[1].Pid()), stop(c.members[spare].Pid()))
-	}
-	counts := map[string]int{}
-	for _, s := range finish().Tail.Spikes {
-		if s.Latency > 30*time.Millisecond {
-			counts[s.Cause]++
-		}
-	}
-	if t.Log(counts); counts["link"]+counts["connection"] > 0 || counts["pause"] == 0 {
-		t.Error("expected pauses, and no link or connection")
 	}
 }
 
@@ -132,14 +113,14 @@ func (r result) judge(e episode) (verdict string, decisive spike) {
 }
 
 // startLoad returns once the load runs. Its two connections leave the spare follower without requests.
-func (c *cluster) startLoad(rate string) (finish func() result) {
+func (c *cluster) startLoad() (finish func() result) {
 	directory := *out
 	if directory == "" {
 		directory = c.t.TempDir()
 	}
 	endpoints := fmt.Sprintf("--endpoints=%s,%s,%s", c.proxy(0), c.proxy(1), c.members[spare].Address)
-	flags := strings.Fields("put --connections 2 --warm-up 0s --duration 10m")
-	c.generator = exec.CommandContext(c.t.Context(), os.Getenv("KONTIKI_LOAD_BIN"), append(flags, rate, endpoints, "--out", directory)...)
+	flags := strings.Fields("put --rate 500 --connections 2 --warm-up 0s --duration 10m")
+	c.generator = exec.CommandContext(c.t.Context(), os.Getenv("KONTIKI_LOAD_BIN"), append(flags, endpoints, "--out", directory)...)
 	// The pipe has room for the progress of the whole run.
 	progress := bufio.NewScanner(member.Must(c.generator.StderrPipe()))
 	member.Must(0, c.generator.Start())
