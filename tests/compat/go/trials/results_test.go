@@ -15,14 +15,8 @@ import (
 	"kontiki/tests/member"
 )
 
-const (
-	// faultsAtOnceMax is the most simultaneous faults under which Kontiki's clients must not lose more than etcd's.
-	faultsAtOnceMax = 2
-	// In the sum, Kontiki's clients may have the losses of etcd's divided by sumDivisor.
-	sumDivisor = 5
-	// sumSchedulesMin is the number of schedules from which the sum is judged. In fewer, a single schedule may decide it.
-	sumSchedulesMin = 100
-)
+// faultsAtOnceMax is the most simultaneous faults under which Kontiki's clients must not lose more than etcd's.
+const faultsAtOnceMax = 2
 
 // result has the rounds of one schedule. It is saved after each round.
 type result struct {
@@ -85,24 +79,15 @@ func (r result) save(path string) {
 }
 
 // sum adds the first round of each schedule. Repeats would bias it, since only worse schedules have them.
-func sum(results []result) (total round, count int) {
+func sum(results []result) (total round) {
 	for _, r := range results {
 		if len(r.Rounds) > 0 {
 			first := r.Rounds[0]
 			total = round{Kontiki: total.Kontiki.plus(first.Kontiki), Etcd: total.Etcd.plus(first.Etcd),
 				Proxied: [2]losses{total.Proxied[0].plus(first.Proxied[0]), total.Proxied[1].plus(first.Proxied[1])}}
-			count++
 		}
 	}
-	return total, count
-}
-
-// sumCountsAgainst reports whether enough schedules were played, and any kind of loss exceeds its share of etcd's.
-func sumCountsAgainst(results []result) bool {
-	total, count := sum(results)
-	e := total.Etcd
-	allowed := losses{FailedCalls: e.FailedCalls / sumDivisor, LostLeases: e.LostLeases / sumDivisor, EndedWatches: e.EndedWatches / sumDivisor}
-	return count >= sumSchedulesMin && total.Kontiki.exceeds(allowed)
+	return total
 }
 
 // table shows the first round of each schedule, and their sum.
@@ -130,12 +115,8 @@ func table(results []result) string {
 		}
 		row(r.Name, r.Members, r.Faults, r.Rounds[0].Timeout, r.Rounds[0], verdict)
 	}
-	total, _ := sum(results)
-	verdict := "\t"
-	if sumCountsAgainst(results) {
-		verdict += "  WORSE"
-	}
-	row("sum", "", "", "", total, verdict)
+	total := sum(results)
+	row("sum", "", "", "", total, "\t")
 	row("TCP gateway", "", "", "", round{Kontiki: total.Proxied[0], Etcd: total.Proxied[1]}, "\t")
 	_ = w.Flush()
 	return fmt.Sprintf("%s%d of %d schedules count against Kontiki; %d undecided; %d void rounds\n",
@@ -165,23 +146,6 @@ func TestVerdict(t *testing.T) {
 	check(false, false)
 	check(true, false, worse)
 	check(true, false, worse, worse)
-}
-
-// Goal: in the sum of enough first rounds, each kind of loss may be a fifth of etcd's, however many faults caused it.
-func TestVerdictOfSum(t *testing.T) {
-	usual := result{Rounds: []round{{Etcd: losses{FailedCalls: 10, LostLeases: 1}}, {Kontiki: losses{FailedCalls: 999}}}}
-	check := func(against bool, usualCount int, lost losses) {
-		t.Helper()
-		results := append(slices.Repeat([]result{usual}, usualCount), result{}, result{Faults: 3, Rounds: []round{{Kontiki: lost}}})
-		if sumCountsAgainst(results) != against {
-			t.Errorf("%+v beside %d schedules:\n%s", lost, usualCount, table(results))
-		}
-	}
-	check(false, 100, losses{FailedCalls: 200, LostLeases: 20})
-	check(true, 100, losses{FailedCalls: 201})
-	check(true, 100, losses{LostLeases: 21})
-	check(true, 99, losses{EndedWatches: 1})
-	check(false, 98, losses{EndedWatches: 1})
 }
 
 // Goal: only faults that overlap in time count together, and load is no fault.

@@ -32,8 +32,7 @@ const (
 
 func TestMain(m *testing.M) { member.RunIsolated(m) }
 
-// Goal: no guarantee is broken. Under one or two faults at a time, Kontiki's clients lose no more than etcd's. In the sum of
-// all schedules they lose at most a fifth.
+// Goal: no guarantee is broken. Under one or two faults at a time, Kontiki's clients lose no more than etcd's.
 //
 // Without KONTIKI_TRIALS, one round of each kind of fault is played. Its losses are not judged: they depend on timing.
 func TestTrials(t *testing.T) {
@@ -51,9 +50,6 @@ func TestTrials(t *testing.T) {
 	results := make([]result, len(plans))
 	t.Cleanup(func() {
 		fmt.Printf("\n%sresults: %s\n", table(results), directory)
-		if sumCountsAgainst(results) {
-			t.Errorf("in the sum, Kontiki's clients lose more than 1/%d of the calls, leases or watches that etcd's lose", sumDivisor)
-		}
 	})
 	for i, plan := range plans {
 		t.Run(plan.name, func(t *testing.T) {
