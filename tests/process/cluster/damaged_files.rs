@@ -191,7 +191,7 @@ fn starts(
 /// Goal: no damage to a single file loses a key without a word, a member of a group is rebuilt from the others, and the page about
 /// backups says what happens.
 #[test]
-#[ignore = "takes long; tools/test slow runs it"]
+#[ignore = "takes long; tools/test scale runs it"]
 fn slow_the_table_is_current() {
     let (mut lone, old, whole) = filled(1);
     let (mut group, group_old, group_whole) = filled(3);

@@ -145,7 +145,7 @@ fn physical_bytes(group: &Group) -> usize {
 /// Goal: without overcommit, scattered free pages return to the kernel and add no mappings, also in a restart. Above
 /// `vm.max_map_count`, the member aborted. The heap still requests huge pages.
 #[test]
-#[ignore = "needs root; tools/test root runs it"]
+#[ignore = "needs root; tools/test system runs it"]
 fn each_hole_took_a_mapping_without_overcommit() {
     let check_mappings = |group: &Group| {
         let maps = read_to_string(process_file(group, "maps")).expect("it runs");
@@ -171,7 +171,7 @@ fn each_hole_took_a_mapping_without_overcommit() {
 
 /// Goal: without overcommit, the default budget fits the commit limit, and `kontiki preflight` names the setting.
 #[test]
-#[ignore = "needs root; tools/test root runs it"]
+#[ignore = "needs root; tools/test system runs it"]
 fn commit_limit_is_respected_and_named() {
     let group = start(&[&WITHOUT_OVERCOMMIT], &[]);
     let meminfo = read_to_string("/proc/meminfo").expect("readable");
@@ -190,7 +190,7 @@ fn commit_limit_is_respected_and_named() {
 
 /// Goal: the default budget follows a container's limit up and down, and decides on writes. An explicit budget stays.
 #[test]
-#[ignore = "needs root; tools/test root runs it"]
+#[ignore = "needs root; tools/test system runs it"]
 fn budget_ignored_a_resized_container() {
     const BUDGET: &str = "kontiki_memory_budget_bytes";
     let files = tempfile::tempdir().expect("a directory");
@@ -232,7 +232,7 @@ fn budget_ignored_a_resized_container() {
 
 /// Goal: `CAP_IPC_LOCK` suffices to lock the data. Neither unused nor freed memory is resident.
 #[test]
-#[ignore = "needs root; tools/test root runs it"]
+#[ignore = "needs root; tools/test system runs it"]
 fn locked_memory_stayed_resident() {
     let group = start(&[&WITH_LIMIT, &AS_IN_A_POD], &["--memory-mlock"]);
     let empty_mib = resident_bytes(&group) / MIB;
@@ -247,7 +247,7 @@ fn locked_memory_stayed_resident() {
 /// Goal: under a finite limit nothing is locked, because later allocations would fail. A capability in a user namespace
 /// does not lift the limit.
 #[test]
-#[ignore = "needs root; tools/test root runs it"]
+#[ignore = "needs root; tools/test system runs it"]
 fn finite_limit_locks_nothing() {
     for launcher in [
         ["setpriv", "--bounding-set=-all"],
@@ -266,7 +266,7 @@ fn finite_limit_locks_nothing() {
 
 /// Goal: on a kernel that cannot release locked pages, the member locks its memory, and warns.
 #[test]
-#[ignore = "needs root; tools/test root runs it"]
+#[ignore = "needs root; tools/test system runs it"]
 fn older_kernel_locks_and_warns() {
     let test = || {
         let advice = (2, libc::MADV_DONTNEED_LOCKED as u64);
@@ -281,7 +281,7 @@ fn older_kernel_locks_and_warns() {
 
 /// Goal: the free parts of huge pages return to the kernel, and do not merely leave the resident memory.
 #[test]
-#[ignore = "needs root; tools/test root runs it"]
+#[ignore = "needs root; tools/test system runs it"]
 fn survivors_pinned_huge_pages() {
     let group = start(&[], &[]);
     fill(&group);

@@ -32,7 +32,7 @@ impl Drop for Tmpfs {
 
 /// Goal: rewriting one key leaves two segments, and the default budget leaves room for the files.
 #[test]
-#[ignore = "needs root; tools/test root runs it"]
+#[ignore = "needs root; tools/test system runs it"]
 fn the_log_stays_short() {
     let tmpfs = Tmpfs::mount();
     let mut group = Group::prepare("in-memory", 1, &[]);

@@ -174,7 +174,7 @@ fn one_member_cannot_start() {
 
 /// Goal: a cluster that never serves says so, and still ends on SIGTERM, although its probes get no response.
 #[test]
-#[ignore = "takes a minute; tools/test slow runs it"]
+#[ignore = "takes a minute; tools/test scale runs it"]
 fn slow_start_and_a_signal() {
     let home = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let port = first_port();

@@ -276,7 +276,7 @@ fn follower_held_two_states() {
 /// Goal: a catch-up from the log, a checkpoint, as many snapshots and hashes as may run at once, and a start from checkpoint
 /// and log need a fixed amount of memory beside the data.
 #[test]
-#[ignore = "takes long; tools/test slow runs it"]
+#[ignore = "takes long; tools/test scale runs it"]
 fn slow_maintenance_needs_fixed_memory() {
     let scale = Scale::new(192);
     let mut group = Group::prepare_on_disk("maintenance", 3, &[&scale.budget_flag()]);

@@ -143,7 +143,7 @@ impl Bed {
 /// Goal: a lone member starts with all keys if unused pages, a header or a small file are unreadable. Its log then grows
 /// past sectors that reject writes too.
 #[test]
-#[ignore = "needs root; tools/test root runs it"]
+#[ignore = "needs root; tools/test system runs it"]
 fn nothing_is_lost() {
     let mut bed = Bed::start(1);
     bed.group.kill(0);
@@ -171,7 +171,7 @@ fn nothing_is_lost() {
 
 /// Goal: a brief outage of the disk damages neither the log nor a small file.
 #[test]
-#[ignore = "needs root; tools/test root runs it"]
+#[ignore = "needs root; tools/test system runs it"]
 fn brief_outage() {
     let mut bed = Bed::start(1);
     bed.group.kill(0);
@@ -186,7 +186,7 @@ fn brief_outage() {
 /// Goal: each member of three meets an outage of reads and writes while it reads its log. On a healthy disk, the cluster
 /// then has all keys.
 #[test]
-#[ignore = "needs root; tools/test root runs it"]
+#[ignore = "needs root; tools/test system runs it"]
 fn outage_at_every_member() {
     let mut bed = Bed::start_with(3, 3);
     for member in 0..3 {
@@ -207,7 +207,7 @@ fn outage_at_every_member() {
 
 /// Goal: an outage of any length changes no file, at whichever file it begins, and although writes succeed.
 #[test]
-#[ignore = "needs root; tools/test root runs it"]
+#[ignore = "needs root; tools/test system runs it"]
 fn endless_outage_changes_nothing() {
     let mut bed = Bed::start(3);
     bed.group.snapshot(0);
@@ -250,7 +250,7 @@ fn endless_outage_changes_nothing() {
 /// Goal: a page fails while the rest of the disk works, and is readable again before the cut. Neither a start nor an
 /// operator cuts the log.
 #[test]
-#[ignore = "needs root; tools/test root runs it"]
+#[ignore = "needs root; tools/test system runs it"]
 fn pages_are_read_again_before_a_cut() {
     let mut bed = Bed::start(3);
     bed.group.kill(0);
@@ -269,7 +269,7 @@ fn pages_are_read_again_before_a_cut() {
 /// Goal: without room for a probe, or for a copy of a segment with a bad page, a member does not start. With room, it
 /// has all keys.
 #[test]
-#[ignore = "needs root; tools/test root runs it"]
+#[ignore = "needs root; tools/test system runs it"]
 fn no_room_for_the_copy() {
     let mut bed = Bed::start(1);
     bed.group.kill(0);
@@ -294,7 +294,7 @@ fn no_room_for_the_copy() {
 
 /// Goal: a store into an unreadable page of the mapping does not end the member, and the commit is durable.
 #[test]
-#[ignore = "needs root; tools/test root runs it"]
+#[ignore = "needs root; tools/test system runs it"]
 fn store_into_an_unreadable_page() {
     let mut bed = Bed::start(1);
     bed.break_page(SEGMENT, 1_000, Fault::Remapped);
@@ -307,7 +307,7 @@ fn store_into_an_unreadable_page() {
 /// Goal: a lone member stops if the page of its next commit is unreadable, until the operator accepts that. A salvage
 /// keeps the commits after an unreadable one.
 #[test]
-#[ignore = "needs root; tools/test root runs it"]
+#[ignore = "needs root; tools/test system runs it"]
 fn a_write_may_be_hidden() {
     let mut bed = Bed::start(1);
     bed.group.kill(0);
@@ -345,7 +345,7 @@ fn a_write_may_be_hidden() {
 
 /// Goal: a member of three is rebuilt if the end or the middle of its log is unreadable.
 #[test]
-#[ignore = "needs root; tools/test root runs it"]
+#[ignore = "needs root; tools/test system runs it"]
 fn rebuilt_from_peers() {
     let mut bed = Bed::start(3);
     for (cut_count, page) in [(1, None), (2, Some(3))] {
@@ -362,7 +362,7 @@ fn rebuilt_from_peers() {
 
 /// Goal: a follower catches up from a leader that can read neither the entries for it nor its checkpoint.
 #[test]
-#[ignore = "needs root; tools/test root runs it"]
+#[ignore = "needs root; tools/test system runs it"]
 fn reads_for_a_follower() {
     let mut bed = Bed::start(3);
     bed.group.kill(2);
@@ -382,7 +382,7 @@ fn reads_for_a_follower() {
 /// Goal: the scrub reports an unreadable segment and an unreadable checkpoint as damaged. A start replaces the checkpoint
 /// with the log.
 #[test]
-#[ignore = "needs root; tools/test root runs it"]
+#[ignore = "needs root; tools/test system runs it"]
 fn scrubbed() {
     let mut bed = Bed::start(1);
     let index = bed.break_checkpoint();

@@ -43,7 +43,7 @@ const ALARM_DEACTIVATE: i32 = 2;
 /// Goal: on a full disk, writes are refused with etcd's error, and nothing else happens. The process runs, reads work,
 /// and writes work again when there is room. A restart finds everything.
 #[test]
-#[ignore = "needs root; tools/test root runs it"]
+#[ignore = "needs root; tools/test system runs it"]
 fn full_disk_refuses_and_recovers() {
     let scratch = Scratch::new("full");
     let disk = SmallDisk::mount(scratch.path(), DISK_BYTES);
@@ -103,7 +103,7 @@ fn full_disk_refuses_and_recovers() {
 /// Goal: a disk that the log of 2 MiB of live data has filled heals by itself, and kill -9 loses nothing. It once refused
 /// puts, deletions and compactions until an operator made room.
 #[test]
-#[ignore = "needs root; tools/test root runs it"]
+#[ignore = "needs root; tools/test system runs it"]
 fn log_of_little_data_fills_the_disk_for_good() {
     let scratch = Scratch::new("log");
     let disk = SmallDisk::mount(scratch.path(), TINY_DISK_BYTES);
@@ -128,7 +128,7 @@ fn log_of_little_data_fills_the_disk_for_good() {
 /// Goal: on a disk that other files have filled completely, deleting and compacting helps, also after kill -9. The
 /// member then works within its room.
 #[test]
-#[ignore = "needs root; tools/test root runs it"]
+#[ignore = "needs root; tools/test system runs it"]
 fn deleting_and_compacting_ends_a_full_disk() {
     let scratch = Scratch::new("delete");
     let disk = SmallDisk::mount(scratch.path(), DISK_BYTES);

@@ -12,7 +12,7 @@ const DISK_BYTES: u64 = 384 * 1024 * 1024;
 /// Goal: a member on such a partition restarts with all acknowledged writes. It once aborted at every start but the
 /// first.
 #[test]
-#[ignore = "needs root; tools/test root runs it"]
+#[ignore = "needs root; tools/test system runs it"]
 fn aborts_at_the_second_start_on_major_259() {
     let scratch = Scratch::new("partition");
     let disk = SmallDisk::mount_partition(scratch.path(), DISK_BYTES);

@@ -17,7 +17,7 @@ fn many_keys() {
 
 /// Goal: the same holds for a million keys.
 #[test]
-#[ignore = "takes long; tools/test slow runs it"]
+#[ignore = "takes long; tools/test scale runs it"]
 fn slow_million_keys() {
     check(1_000_000);
 }

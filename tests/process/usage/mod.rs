@@ -96,7 +96,7 @@ fn equals_a_full_scan() {
 
 /// Goal: the same holds for a million keys.
 #[test]
-#[ignore = "takes long; tools/test slow runs it"]
+#[ignore = "takes long; tools/test scale runs it"]
 fn slow_equals_a_full_scan_of_a_million_keys() {
     check_full_scan(1_000_000);
 }

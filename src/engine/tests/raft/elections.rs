@@ -381,7 +381,7 @@ fn sample_of_five_voters() {
 
 /// Goal: five voters elect a leader on every graph on which they can.
 #[test]
-#[ignore = "takes a minute; tools/test slow runs it"]
+#[ignore = "takes a minute; tools/test scale runs it"]
 fn slow_five_voters() {
     check(5, two_way_graphs, 1);
     check(5, one_way_graphs, 4);

@@ -235,7 +235,7 @@ fn three_shards() {
 
 /// Goal: the same holds for more seeds.
 #[test]
-#[ignore = "takes long; tools/test slow runs it"]
+#[ignore = "takes long; tools/test scale runs it"]
 fn slow_three_shards() {
     run_until(sharded, |all| {
         [

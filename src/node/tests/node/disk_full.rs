@@ -31,7 +31,7 @@ impl Drop for Mounted<'_> {
 
 /// Goal: out of space is said once, leaves nothing behind, and ends when somebody makes room.
 #[test]
-#[ignore = "needs root; tools/test root runs it"]
+#[ignore = "needs root; tools/test system runs it"]
 fn room_comes_later() {
     let root = tempfile::tempdir().expect("a directory");
     let mounted = Mounted::new(root.path());

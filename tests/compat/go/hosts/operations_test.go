@@ -56,7 +56,7 @@ func (s *site) interruptIf(isDue func(line string) bool, flags ...string) bool {
 func TestOperationsOfTheManual(t *testing.T) {
 	released := os.Getenv("KONTIKI_RELEASED_BIN")
 	if released == "" {
-		t.Fatal("KONTIKI_RELEASED_BIN must name the program of the last release; `tools/test operations` sets it")
+		t.Fatal("KONTIKI_RELEASED_BIN must name the program of the last release; `tools/test long_deploy` sets it")
 	}
 	hosts := bootHosts(t, 5)
 	s := newSite(t, hosts[:3])

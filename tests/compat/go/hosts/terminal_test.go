@@ -79,7 +79,7 @@ type terminal struct {
 
 func newTerminal(t *testing.T) terminal {
 	if os.Getenv("KONTIKI_LOAD_BIN") == "" {
-		t.Fatal("KONTIKI_LOAD_BIN must name kontiki-load; `tools/test hosts` sets it")
+		t.Fatal("KONTIKI_LOAD_BIN must name kontiki-load; `tools/test deploy` sets it")
 	}
 	term := terminal{t, t.TempDir()}
 	write(term.directory+"/variables", "")

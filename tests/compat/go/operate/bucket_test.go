@@ -42,7 +42,7 @@ func writeFile(t *testing.T, text string) string {
 func startBucket(t *testing.T) *bucket {
 	weed := os.Getenv("WEED_BIN")
 	if weed == "" {
-		t.Fatal("set WEED_BIN to the program weed of SeaweedFS (conda-forge: seaweedfs), or run tools/test compat")
+		t.Fatal("set WEED_BIN to the program weed of SeaweedFS (conda-forge: seaweedfs), or run tools/test procedures")
 	}
 	identities := `{"identities": [{"name": "test", "credentials": [{"accessKey": "key", "secretKey": "secret"}],
 		"actions": ["Admin", "Read", "Write", "List"]}]}`

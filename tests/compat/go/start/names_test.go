@@ -22,7 +22,7 @@ import (
 func reach(t *testing.T, m *member.Member, name string) {
 	load := os.Getenv("KONTIKI_LOAD_BIN")
 	if load == "" {
-		t.Fatal("KONTIKI_LOAD_BIN must name kontiki-load; `tools/test root` sets it")
+		t.Fatal("KONTIKI_LOAD_BIN must name kontiki-load; `tools/test system` sets it")
 	}
 	_, port, _ := net.SplitHostPort(m.Address)
 	words := []string{"get", "key", "--endpoints", name + ":" + port, "--dial-timeout=1s", "--command-timeout=30s"}
