@@ -204,22 +204,6 @@ const METRICS: [Metric; 20] = [
     ),
 ];
 
-/// Names under which scripts find figures in result files of released versions: alias, figure, prefix of the point.
-#[rustfmt::skip]
-const ALIASES: [(&str, &str, &str); 11] = [
-    ("CPU per put, all members", CPU, "put, "),
-    ("CPU per linearizable get, all members", CPU, "get, "),
-    ("CPU per lease renewal, all members", CPU, "lease renew, "),
-    ("CPU per delivered event, all members", "server CPU per watch event", "watch events, "),
-    ("CPU of idle members", IDLE_CPU, "idle, "),
-    ("puts per second", RATE, "put, "),
-    ("put p99", P99, "put, "),
-    ("longest latency of a put", MAX, "put, "),
-    ("memory of idle, empty members", MEMORY, "idle, no client"),
-    ("memory per idle watch stream", STREAM_MEMORY, "idle watches"),
-    ("memory per further watch", "server memory per further idle watch", "idle watches"),
-];
-
 /// The only figure beside the rates that is better when higher.
 const OPTIMUM: &str = "share of the physical optimum";
 
@@ -266,14 +250,6 @@ pub fn figures(runs: &[RunResult]) -> Vec<Figure> {
                 ..figure.clone()
             }));
         }
-    }
-    for (alias, name, point) in ALIASES {
-        let is_meant = |figure: &&Figure| figure.name == name && figure.point.starts_with(point);
-        let meant: Vec<_> = figures.iter().filter(is_meant).cloned().collect();
-        figures.extend(meant.into_iter().map(|figure| Figure {
-            name: alias.to_owned(),
-            ..figure
-        }));
     }
     figures
 }

@@ -410,7 +410,10 @@ fn figures_for_programs() {
         assert!(figure.lowest <= figure.value && figure.value <= figure.highest);
     };
     check("latency max", "ns", 0.5, Better::Lower);
-    check("longest latency of a put", "ns", 0.5, Better::Lower);
+    assert!(
+        figures.iter().all(|it| it.name != "put p99"),
+        "one name each"
+    );
     check("latency p99.9 / p50", "ratio", 1.0, Better::Lower);
     check("operations per second", "per_second", 1.0, Better::Higher);
     assert_eq!(pairs::figures(&[sample("alone", 1_000)]), []);
