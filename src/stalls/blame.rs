@@ -196,7 +196,7 @@ impl<'a> Moment<'a> {
             .or_else(by_stage)
     }
 
-    /// A member without a recording may have been down, or of an older version. So only an election counts for it.
+    /// A member without a recording may have been down, or merely not asked. So only an election counts for it.
     fn without_member(&self) -> Option<Blame> {
         let members = self.timeline.members.keys();
         let mut views =

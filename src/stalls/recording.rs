@@ -26,7 +26,6 @@ pub struct Recording {
     pub id: Id,
     pub name: String,
     /// Number of cores. A shard runs on the core of its number modulo this.
-    #[serde(default)]
     pub cores: u32,
     /// Beginning of the recorded span.
     pub since_us: i64,
@@ -37,13 +36,9 @@ pub struct Recording {
     pub seconds: Vec<Second>,
     pub stalls: Vec<Stall>,
     pub calls: Vec<SlowCall>,
-    /// Older versions have neither of these.
-    #[serde(default)]
     pub sampled: Vec<SampledCall>,
-    #[serde(default)]
     pub syncs: Vec<Syncs>,
     /// [`Second::sleeps_us`] of the time after the last second.
-    #[serde(default)]
     pub sleeps_us: Vec<u32>,
 }
 
@@ -85,8 +80,7 @@ pub struct Second {
     pub sync_ms: Option<f32>,
     /// Share of the time in which each core has worked.
     pub core_loads: Vec<f32>,
-    /// Longest sleep of each core that may hide a pause. Older versions have none.
-    #[serde(default)]
+    /// Longest sleep of each core that may hide a pause.
     pub sleeps_us: Vec<u32>,
 }
 

@@ -110,7 +110,7 @@ impl Timeline {
         all.flatten().collect()
     }
 
-    /// Returns whether a member has sampled a call. Versions before 0.4.0 sample none.
+    /// Returns whether a member has sampled a call.
     #[must_use]
     pub fn has_sampled_calls(&self, id: Id) -> bool {
         (self.members.get(&id)).is_some_and(|member| !member.sampled.is_empty())

@@ -174,7 +174,7 @@ fn link_needs_evidence() {
         cause(&timeline_with(26, &[1, 2, 3], &commit, &[])),
         Some(Peer)
     );
-    // Members of an older version record no sleeps.
+    // Without recorded sleeps, only the round trip can prove a slow link.
     for (round_trip_us, expected) in [(0, Peer), (45_000, Peer), (55_000, Link)] {
         let mut timeline = Timeline::default();
         let wait = Stall {

@@ -11,7 +11,7 @@ use crate::report::{Block, Chart, Report, Table, Unit, csv, runs};
 use crate::result::{FORMAT_VERSION, MemberResult, RunResult};
 
 const NO_FLOOR: &str = "The floor of the hardware is unknown. It needs a first rate without errors, the links between the \
-                        members, and the single syncs that Kontiki 0.4.0 and later record.";
+                        members, and the single syncs that only Kontiki records.";
 
 /// Findings of a benchmark. `report` and `--baseline` can also read its file as a result of ordinary runs.
 #[derive(Debug, Default, Serialize, Deserialize)]

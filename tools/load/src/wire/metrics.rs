@@ -11,7 +11,7 @@ pub(crate) trait MemberFacts {
     fn program(&self) -> Option<(&'static str, &str)>;
     /// Returns the member's flags, and the values in force that its flags do not tell. Of these, etcd shows only a few.
     fn settings(&self) -> BTreeMap<String, String>;
-    /// Returns the names of the settings that have their defaults. Versions before 0.4.0 do not tell.
+    /// Returns the names of the settings that have their defaults. etcd does not tell.
     fn defaults(&self) -> BTreeSet<String>;
     /// Returns the first label of a metric's first series.
     fn text(&self, name: &str) -> Option<&str>;

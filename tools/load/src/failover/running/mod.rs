@@ -125,7 +125,7 @@ impl<'a> Running<'a> {
     /// Runs the trials, and restores the cluster.
     pub(crate) fn measure(&self, stop: &AtomicBool) -> Result<Outcome<Failovers>, Failure> {
         if let Some(old) = self.old_policy {
-            let remedy = "that needs the role root, and all members upgraded";
+            let remedy = "that needs the role root";
             self.check_policy()?;
             // This changes nothing, but shows that the restore is permitted.
             self.set_policy(self.leader()?, old, true)

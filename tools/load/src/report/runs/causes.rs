@@ -87,7 +87,7 @@ fn missing_recordings(run: &RunResult) -> Option<String> {
             .to_owned(),
         read if read < members => format!(
             "Only {read} of {members} members' stalls were read. \
-             The others are down, too old, or not in --endpoints."
+             The others are down, or not in --endpoints."
         ),
         _ => format!(
             "The members' stalls are complete only for the first {:.0} s.",
