@@ -261,12 +261,7 @@ mod tests {
     /// A message of a watch stream: watcher, created, cancelled, header's revision; all below 128.
     fn notice(watcher: i64, created: u8, cancelled: u8, revision: u8) -> Vec<u8> {
         let mut message = vec![0x0a, 2, 0x18, revision, 0x10];
-        let mut rest = watcher.cast_unsigned();
-        while rest >= 0x80 {
-            message.push(rest as u8 | 0x80);
-            rest >>= 7;
-        }
-        message.push(rest as u8);
+        prost::encoding::encode_varint(watcher.cast_unsigned(), &mut message);
         message.extend_from_slice(&[0x18, created, 0x20, cancelled]);
         message
     }

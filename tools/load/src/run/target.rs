@@ -220,7 +220,7 @@ impl Survey {
         }
         if let Some(commit) = metrics
             .as_ref()
-            .and_then(|page| page.text("kontiki_source_commit"))
+            .and_then(|page| page.label("kontiki_source_commit", "commit"))
         {
             self.target.version = format!("{}+{commit}", self.target.version);
         }

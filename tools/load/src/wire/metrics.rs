@@ -13,8 +13,6 @@ pub(crate) trait MemberFacts {
     fn settings(&self) -> BTreeMap<String, String>;
     /// Returns the names of the settings that have their defaults. etcd does not tell.
     fn defaults(&self) -> BTreeSet<String>;
-    /// Returns the first label of a metric's first series.
-    fn text(&self, name: &str) -> Option<&str>;
 }
 
 impl MemberFacts for Metrics {
@@ -30,21 +28,23 @@ impl MemberFacts for Metrics {
 
     fn program(&self) -> Option<(&'static str, &str)> {
         let kontiki = self
-            .text("kontiki_version")
+            .label("kontiki_version", "version")
             .map(|version| ("kontiki", version));
-        kontiki.or_else(|| Some(("etcd", self.text("etcd_server_version")?)))
+        kontiki.or_else(|| Some(("etcd", self.label("etcd_server_version", "server_version")?)))
     }
 
     fn settings(&self) -> BTreeMap<String, String> {
         let flags = self.series("kontiki_flag").filter_map(|(labels, _)| {
-            let mut labels = labels.split('"');
-            Some((format!("--{}", labels.nth(1)?), labels.nth(1)?.to_owned()))
+            Some((
+                format!("--{}", label(labels, "name")?),
+                label(labels, "value")?.to_owned(),
+            ))
         });
         let number = |name| Some(self.series(name).next()?.1.to_string());
-        let text = |name| self.text(name).map(str::to_owned);
+        let text = |metric, name| self.label(metric, name).map(str::to_owned);
         // Adaptive timeouts would differ between any two runs.
         let timeout = |name| {
-            text("kontiki_timeout_source")
+            text("kontiki_timeout_source", "source")
                 .filter(|source| source == "adaptive")
                 .or_else(|| number(name))
         };
@@ -64,7 +64,7 @@ impl MemberFacts for Metrics {
                 "heartbeat interval, ms",
                 timeout("kontiki_heartbeat_interval_milliseconds"),
             ),
-            ("I/O backend", text("kontiki_io_backend")),
+            ("I/O backend", text("kontiki_io_backend", "backend")),
             (
                 "quota, bytes",
                 number("kontiki_quota_bytes").or_else(|| number("etcd_server_quota_backend_bytes")),
@@ -85,9 +85,5 @@ impl MemberFacts for Metrics {
             ))
         };
         self.series("kontiki_flag").filter_map(default).collect()
-    }
-
-    fn text(&self, name: &str) -> Option<&str> {
-        self.series(name).next()?.0.split('"').nth(1)
     }
 }
