@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::{ClusterOptions, Kind, MEMBERS_MAX, Servers};
 use crate::flags::{Failure, within};
 use crate::report::number::counted;
-use crate::report::runs::add_origin;
+use crate::report::runs::{SETUP, add_origin};
 use crate::report::{Block, Facts, Report};
 use crate::result::{Machine, Target};
 
@@ -228,7 +228,7 @@ impl<F: Found> Outcome<F> {
         let mut report = Report::new(title);
         report.lead("", opening);
         self.found.show(&mut report);
-        report.push("Setup", vec![Block::Facts(facts)]);
+        report.push(SETUP, vec![Block::Facts(facts)]);
         report
     }
 

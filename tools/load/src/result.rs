@@ -30,12 +30,12 @@ use thiserror::Error;
 use crate::workload::Kind;
 
 pub use figure::{Better, Figure};
-pub use generator::Generator;
+pub use generator::{Generator, GeneratorFault};
 pub(crate) use host::busy_warning;
 pub use host::{Host, Stalled};
 pub use latency::{LATENCY_NS_MAX, Latency, LatencyParts, Packed, PackedError, Summary};
 pub use machine::Machine;
-pub use member::{MemberResult, Reading};
+pub use member::{MemberResult, Reading, Role};
 pub use optimum::Optimum;
 pub use steady::{CHECKPOINTS_MIN, Steady};
 pub use tail::{Reason, SPIKES_MAX, Spike, Tail, TailShare};
@@ -141,6 +141,9 @@ pub struct RunResult {
     /// Reason of an early end. The figures then cover only the part that ran.
     #[serde(default)]
     pub partial: Option<String>,
+    /// Set if the run has ended before it would exceed the quota. A file has only the words in `partial`.
+    #[serde(skip)]
+    pub has_reached_quota: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -413,6 +416,7 @@ impl RunResult {
             steady: None,
             notes: Vec::new(),
             partial: None,
+            has_reached_quota: false,
         }
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use kontiki_harness::messages::DeleteRangeResponse;
 
 use super::site::{self, Site};
-use super::{CALL_TIME_MAX, KEY_BYTES, KEYS, Link, Prepared, THIS_MACHINE, allowance, preflight};
+use super::{CALL_TIME_MAX, KEY_BYTES, KEYS, Link, Prepared, allowance, preflight};
 use crate::flags::Failure;
 use crate::generators::{GENERATORS_MAX, Generators, Place, Session};
 use crate::report::Unit;
@@ -145,19 +145,16 @@ impl Prepared<'_> {
 
     /// Starts the generators, and checks that each reaches all members.
     fn start_generators(&mut self) -> Result<(), Failure> {
-        let site = self.site.as_ref().filter(|_| !self.spec.from_here);
-        let mut places = Vec::from_iter(site.into_iter().flat_map(|site| {
-            let clients = site.clients.iter().take(GENERATORS_MAX);
-            clients.map(|host| (host.name.as_str(), site.place(&host.destination)))
-        }));
-        let remedy = if places.is_empty() {
-            ""
-        } else {
-            ", or add --from-here"
+        let (places, remedy) = match self.client_hosts() {
+            Some(site) => {
+                let clients = site.clients.iter().take(GENERATORS_MAX);
+                let places =
+                    clients.map(|host| (host.name.as_str(), site.place(&host.destination)));
+                (places.collect(), ", or add --from-here")
+            }
+            None => (vec![("this machine", Place::Here)], ""),
         };
-        if places.is_empty() {
-            places.push((THIS_MACHINE, Place::Here));
-        }
+        let count = places.len();
         let generators = Generators::start(&places).map_err(|why| format!("{why}{remedy}"))?;
         let addresses = Vec::from_iter(self.survey.up.iter().map(|member| member.address));
         for (from, round_trips) in generators.links(&addresses)? {
@@ -179,7 +176,7 @@ impl Prepared<'_> {
             }
             self.generator_names.push(from);
         }
-        self.load.connections = CONNECTIONS * addresses.len() * self.spec.threads * places.len();
+        self.load.connections = CONNECTIONS * addresses.len() * self.spec.threads * count;
         self.load.generators = Some(Arc::new(generators));
         Ok(())
     }

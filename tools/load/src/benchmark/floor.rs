@@ -1,7 +1,7 @@
 //! The shortest time of a put on the measured hardware, and the part that is most worth improving. Pure.
 
 use super::{Benchmark, Link};
-use crate::result::{MemberResult, RunResult};
+use crate::result::{MemberResult, Role, RunResult};
 
 /// A put at the leader takes a round trip from its client. It then waits for the member that completes the majority: for
 /// the round trip to it, unless that is the leader, and for its sync.
@@ -29,7 +29,7 @@ impl<'a> Floor<'a> {
         if run.errors() > 0 {
             return None;
         }
-        let leader = &run.members.iter().find(|it| it.role == "leader")?.name;
+        let leader = &run.members.iter().find(|it| it.role == Role::Leader)?.name;
         let to_leader = |link: &&Link| link.to == *leader && link.is_from_client;
         let clients = Vec::from_iter(benchmark.links.iter().filter(to_leader));
         let total_ns = crate::result::sum(clients.iter().map(|link| link.round_trip_ns));
@@ -106,7 +106,11 @@ mod tests {
                 .extend(round_trip_ns.map(|ns| link("0", &name, ns, false)));
             run.members.push(MemberResult {
                 name,
-                role: if number == 0 { "leader" } else { "follower" }.into(),
+                role: if number == 0 {
+                    Role::Leader
+                } else {
+                    Role::Follower
+                },
                 requests: OpResult::new(""),
                 readings: Vec::new(),
                 settings: Default::default(),

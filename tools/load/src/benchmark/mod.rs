@@ -27,7 +27,7 @@ use crate::output::note;
 use crate::report::number::{counted, listed, time};
 use crate::report::pairs::distinct;
 use crate::report::{Facts, Unit};
-use crate::run::{self, RunError, RunSpec, Survey, whole_ns};
+use crate::run::{self, RateOrder, RunError, RunSpec, Survey, whole_ns};
 use crate::shape::{RATE_MAX, RampSpec, Shape};
 use crate::workload::{PREFIX_DEFAULT, WorkloadSpec};
 
@@ -45,7 +45,6 @@ const VALUE_BYTES_MAX: usize = 1 << 20;
 const IN_FLIGHT_MIN: usize = 256;
 /// Duration of each of the two measurements of preflight.
 const DISK_SECONDS: u32 = 3;
-const THIS_MACHINE: &str = "this machine";
 
 /// Command line of `kontiki-load benchmark`.
 #[derive(Debug, clap::Args)]
@@ -186,6 +185,11 @@ impl<'a> Prepared<'a> {
         Ok(prepared)
     }
 
+    /// Returns the site if its client hosts make the load; `None` if this machine does.
+    fn client_hosts(&self) -> Option<&Site> {
+        (self.site.as_ref()).filter(|site| !self.spec.from_here && !site.clients.is_empty())
+    }
+
     /// Returns the plan of the failovers, if the flags ask for them.
     pub(crate) fn failover_spec(&self) -> Option<failover::Spec> {
         let site = self.site.as_ref().filter(|_| self.spec.fail_leader)?;
@@ -234,7 +238,7 @@ impl<'a> Prepared<'a> {
         ));
         for (applies, line) in [
             (
-                self.generator_names != [THIS_MACHINE],
+                self.client_hosts().is_some(),
                 "  secrets:  those hosts get the certificate of root, in memory only",
             ),
             (
@@ -315,15 +319,16 @@ impl<'a> Prepared<'a> {
             p99_max: spec.p99_max,
         };
         let (mut puts_left, mut lowest) = (self.puts_max, None);
-        let best = run::search(ramp, true, stop, |rate| {
+        let best = run::search(ramp, true, stop, |rate, order| {
             if spec.compact && lowest.is_some() {
                 self.compact().map_err(RunError::Preparation)?;
                 puts_left = self.puts_max;
             }
             // A sixth is for the warm-up.
-            let wanted = spec
-                .duration
-                .mul_f64(if rate == spec.rate() { 2.4 } else { 1.2 });
+            let wanted = spec.duration.mul_f64(match order {
+                RateOrder::First => 2.4,
+                RateOrder::Later => 1.2,
+            });
             let step_time = allowance::step_time(puts_left, rate, wanted);
             found.limit = match step_time {
                 None if spec.compact => {
@@ -350,7 +355,7 @@ impl<'a> Prepared<'a> {
                 ..self.load.clone()
             };
             let run = run::run(&step, stop)?;
-            if rate == spec.rate() {
+            if order == RateOrder::First {
                 lowest = Some(run.clone());
             }
             Ok(Some((run, step)))

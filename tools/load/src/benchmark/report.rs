@@ -8,7 +8,7 @@ use crate::failover::Failovers;
 use crate::report::chart::{Bar, BarChart};
 use crate::report::number::{counted, time};
 use crate::report::{Block, Chart, Report, Table, Unit, csv, runs};
-use crate::result::{FORMAT_VERSION, MemberResult, RunResult};
+use crate::result::{FORMAT_VERSION, MemberResult, Role, RunResult};
 
 const NO_FLOOR: &str = "The floor of the hardware is unknown. It needs a first rate without errors, the links between the \
                         members, and the single syncs that only Kontiki records.";
@@ -66,7 +66,7 @@ impl Found for Benchmark {
         let Some((run, p50_ns)) = self.typical() else {
             return "No put has succeeded".to_owned();
         };
-        let has_leader = run.members.iter().any(|it| it.role == "leader");
+        let has_leader = run.members.iter().any(|it| it.role == Role::Leader);
         let place = if has_leader { " to the leader" } else { "" };
         let mut text = format!("A put{place} takes {} at p50", time(p50_ns));
         if let Some(floor) = Floor::of(self, run) {
@@ -99,8 +99,7 @@ impl Found for Benchmark {
             }
         }
         // The outcome tells of an early end.
-        let is_doubt =
-            |block: &Block| matches!(block, Block::Warning(text) if !text.starts_with("PARTIAL"));
+        let is_doubt = |block: &Block| matches!(block, Block::Warning(_));
         let of_runs = runs::report(&self.runs).sections.into_iter().take(1);
         blocks.extend(of_runs.flat_map(|opening| opening.blocks).filter(is_doubt));
         let limit = (self.limit.iter())
@@ -119,13 +118,13 @@ impl Found for Benchmark {
     }
 
     fn show(&self, report: &mut Report) {
-        report.lead("Members", Vec::from_iter(self.members()));
+        report.lead(runs::MEMBERS, Vec::from_iter(self.members()));
         let mut sections = runs::report(&self.runs).sections.into_iter();
         let opening = sections.next().map(|it| it.blocks).unwrap_or_default();
         let (charts, texts): (Vec<_>, Vec<_>) = opening
             .into_iter()
             .partition(|it| matches!(it, Block::Chart(_)));
-        let mut sections = Vec::from_iter(sections.filter(|it| it.heading != "Setup"));
+        let mut sections = Vec::from_iter(sections.filter(|it| it.heading != runs::SETUP));
         let mut take = |heading| {
             Vec::from_iter(
                 sections
@@ -158,16 +157,16 @@ impl Found for Benchmark {
                 .sections
                 .into_iter()
                 .skip(1)
-                .filter(|it| it.heading != "Setup")
+                .filter(|it| it.heading != runs::SETUP)
             {
                 report.push(format!("Failover: {}", section.heading), section.blocks);
             }
         }
-        report.push("Requests by member", take("Members"));
+        report.push("Requests by member", take(runs::MEMBERS));
         for section in sections {
             report.push(section.heading, section.blocks);
         }
-        report.make_room(&["Members"]);
+        report.make_room(&[runs::MEMBERS]);
     }
 
     fn csv(&self) -> String {
@@ -179,7 +178,7 @@ impl Benchmark {
     /// Returns the run at the lowest rate, with the median at the leader. A follower may need further round trips.
     fn typical(&self) -> Option<(&RunResult, u64)> {
         let run = self.runs.first().filter(|run| run.count() > 0)?;
-        let leader = run.members.iter().find(|it| it.role == "leader");
+        let leader = run.members.iter().find(|it| it.role == Role::Leader);
         let latency = leader.map_or_else(|| run.latency(), |it| it.requests.latency.clone());
         Some((run, latency.quantile_ns(0.5)))
     }
@@ -249,7 +248,7 @@ impl Benchmark {
         };
         let table = Table::of(&self.runs.first()?.members)
             .name("member", |member| member.name.as_str())
-            .name("role", |member| member.role.as_str())
+            .name("role", |member| member.role.name())
             .time("put p50", |member| member.requests.latency.quantile_ns(0.5))
             .time("typical sync", sync_ns)
             .time("sync p99", |member| {

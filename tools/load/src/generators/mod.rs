@@ -21,7 +21,7 @@ use crate::output::note;
 use crate::progress::time_left;
 use crate::report::Unit;
 use crate::report::number::{listed, time};
-use crate::result::{Generator, RunResult};
+use crate::result::{Generator, GeneratorFault, RunResult};
 use crate::run::{RunError, RunSpec, whole_ns};
 
 /// Limit of generators. Each one's keys have two digits of their own.
@@ -94,14 +94,14 @@ impl Generators {
                     partial: Some(why), ..
                 }) => progress
                     .has_failed
-                    .then(|| format!("has an incomplete run: {why}")),
+                    .then(|| GeneratorFault::Failed(format!("has an incomplete run: {why}"))),
                 Ok(run) => fault_of(run, &spec.share(number, count), delay.unwrap_or_default()),
-                Err(why) => Some(why.clone()),
+                Err(why) => Some(GeneratorFault::Failed(why.clone())),
             };
             faults.extend(
                 fault
                     .iter()
-                    .map(|why| format!("the generator on {name} {why}")),
+                    .map(|why| format!("the generator on {name} {}", why.text())),
             );
             generators.push(Generator::of(&name, done.as_ref().ok(), delay, fault));
             runs.extend(done);
@@ -178,29 +178,27 @@ fn follow(sessions: &mut [Session], spec: &RunSpec, stop: &AtomicBool) -> Vec<Pr
 }
 
 /// Returns the reason why a generator has not made the load of its share, `spec`, as planned.
-fn fault_of(run: &RunResult, spec: &RunSpec, start_delay: Duration) -> Option<String> {
+fn fault_of(run: &RunResult, spec: &RunSpec, start_delay: Duration) -> Option<GeneratorFault> {
     let host = run.host.unwrap_or_default();
     let running = run.generator.total().div_duration_f64(run.duration)
         / spec.threads.min(spec.connections) as f64;
     let busy = running + run.share_of(host.cpu_waits.total_ns);
     let late_max = START_DELAY_MAX.max(run.duration.mul_f64(LATE_SHARE_MAX));
     if start_delay > late_max {
-        Some(format!(
-            "{}: it started {} after the first",
-            Generator::LATE,
-            time(whole_ns(start_delay))
-        ))
+        let delay = time(whole_ns(start_delay));
+        Some(GeneratorFault::Late(format!(
+            "was late: it started {delay} after the first"
+        )))
     } else if host.pauses.total_ns > whole_ns(late_max) {
-        Some(format!(
-            "{}: it stood still for {}",
-            Generator::LATE,
-            time(host.pauses.total_ns)
-        ))
+        let pauses = time(host.pauses.total_ns);
+        Some(GeneratorFault::Late(format!(
+            "was late: it stood still for {pauses}"
+        )))
     } else if busy > BUSY_SHARE_MAX && !spec.spins {
         let share = Unit::Share.format(busy.min(1.0));
-        Some(format!(
+        Some(GeneratorFault::Failed(format!(
             "was saturated: its threads were busy for {share} of the time; add --threads, or hosts"
-        ))
+        )))
     } else {
         None
     }
@@ -226,8 +224,10 @@ mod tests {
                 (run.duration, run.host) = (Duration::from_secs(10), Some(host));
                 run.generator.user = Duration::from_millis(cpu_ms);
                 let fault = fault_of(&run, &spec, Duration::from_millis(delay_ms));
+                let is_late = matches!(fault, Some(GeneratorFault::Late(_)));
+                assert_eq!(is_late, expected == Some("was late"));
                 assert_eq!(
-                    fault.as_deref().and_then(|it| it.split(':').next()),
+                    fault.as_ref().and_then(|it| it.text().split(':').next()),
                     expected
                 );
             };

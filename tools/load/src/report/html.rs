@@ -48,7 +48,7 @@ fn block(block: &Block, has_neighbour: bool) -> Element {
     match block {
         Block::Headline(text) => paragraph(text).attribute("class", "headline"),
         Block::Text(text) => paragraph(text),
-        Block::Warning(text) => Element::new("p")
+        Block::Warning(text) | Block::Partial(text) => Element::new("p")
             .attribute("class", "warning")
             .attribute("role", "alert")
             .text(text),

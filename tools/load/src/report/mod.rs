@@ -45,8 +45,10 @@ pub enum Block {
     /// Result in one sentence.
     Headline(String),
     Text(String),
-    /// Reason for doubt about the figures: a partial result, a failed check.
+    /// Reason for doubt about the figures, such as a failed check.
     Warning(String),
+    /// Warning about a run that has ended early.
+    Partial(String),
     /// Output of another program, line by line.
     Verbatim(String),
     Facts(Facts),
@@ -162,7 +164,7 @@ impl Report {
 fn block_text(block: &Block) -> Option<String> {
     Some(match block {
         Block::Headline(paragraph) | Block::Text(paragraph) => line(paragraph),
-        Block::Warning(warning) => line(&format!("!! {warning}")),
+        Block::Warning(warning) | Block::Partial(warning) => line(&format!("!! {warning}")),
         Block::Verbatim(text) => text.lines().map(line).collect(),
         Block::Facts(facts) => {
             let width = facts.shown().map(|(name, _)| name.chars().count()).max();

@@ -35,6 +35,8 @@ pub const RUNS_MAX: usize = 1_000;
 /// Limit of bars in the chart of costs.
 const BARS_MAX: usize = 16;
 
+pub(crate) const MEMBERS: &str = "Members";
+pub(crate) const SETUP: &str = "Setup";
 pub(crate) const RATES: &str = "Highest sustained rate";
 pub(crate) const SLOWEST: &str = "Slowest percent";
 pub(crate) const STAGES: &str = "Where the time goes";
@@ -83,7 +85,7 @@ pub fn report_beside(runs: &[RunResult], saved: &[RunResult]) -> Report {
         report.lead(SLOWEST, causes::table(&shown));
         report.push("Spikes", causes::spikes(&shown));
         report.add(
-            "Members".into(),
+            MEMBERS.into(),
             members::table(&shown),
             shown.single() && saved.is_empty() && !shows_cost,
         );
@@ -108,7 +110,7 @@ pub fn report_beside(runs: &[RunResult], saved: &[RunResult]) -> Report {
         report.push("Operations", operations(&shown));
         report.push("Spikes", causes::spikes(&shown));
         report.push(SLOWEST, causes::table(&shown));
-        report.push("Members", members::table(&shown));
+        report.push(MEMBERS, members::table(&shown));
     }
     report.push(STAGES, stages::blocks(&shown));
     report.add(PARTS.into(), Vec::from_iter(parts(&shown)), shown.single());
@@ -133,9 +135,9 @@ pub fn report_beside(runs: &[RunResult], saved: &[RunResult]) -> Report {
         comparisons.is_empty() && shows_cost,
     );
     if let [run] = runs {
-        report.push("Setup", vec![Block::Facts(facts(run))]);
+        report.push(SETUP, vec![Block::Facts(facts(run))]);
     } else {
-        report.push("Setup", vec![overview(&shown)]);
+        report.push(SETUP, vec![overview(&shown)]);
         report.push("Each run", details(&shown));
     }
     if comparisons.is_empty() {
@@ -286,7 +288,7 @@ fn warnings(shown: &Shown<'_>) -> Vec<Block> {
     for run in &shown.runs {
         let name = shown.prefix(run);
         if let Some(reason) = &run.result.partial {
-            warnings.push(Block::Warning(format!(
+            warnings.push(Block::Partial(format!(
                 "PARTIAL RESULT: {name}{reason}. All figures are of the {} that ran.",
                 seconds(run.result.duration)
             )));

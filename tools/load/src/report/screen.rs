@@ -42,7 +42,7 @@ fn with_rows(report: &Report, rows_max: usize) -> String {
 }
 
 fn blocks(section: &Section, rows_max: usize) -> Vec<String> {
-    let is_warning = |block: &Block| matches!(block, Block::Warning(_));
+    let is_warning = |block: &Block| matches!(block, Block::Warning(_) | Block::Partial(_));
     let groups = section
         .blocks
         .chunk_by(|a, b| is_warning(a) && is_warning(b));
@@ -50,7 +50,7 @@ fn blocks(section: &Section, rows_max: usize) -> Vec<String> {
         let (shown, rest) = blocks.split_at(blocks.len().min(rows_max).min(WARNINGS_MAX));
         let texts = shown.iter().filter_map(|block| match block {
             Block::Headline(text) | Block::Text(text) => Some(wrapped(text, "")),
-            Block::Warning(text) => Some(wrapped(text, "!! ")),
+            Block::Warning(text) | Block::Partial(text) => Some(wrapped(text, "!! ")),
             Block::Table(table) => Some(table.cut(rows_max, COLUMNS_MAX)),
             Block::Verbatim(_) | Block::Facts(_) | Block::Chart(_) => block_text(block),
         });

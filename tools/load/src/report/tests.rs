@@ -77,6 +77,7 @@ fn sample(label: &str, step_ns: u64) -> RunResult {
         generators: Vec::new(),
         notes: Vec::new(),
         partial: None,
+        has_reached_quota: false,
     }
 }
 
@@ -744,7 +745,7 @@ fn causes_and_disturbances() {
         .extend(["a", "b", "c", "d"].map(OpResult::new));
     run.members.push(MemberResult {
         name: "m1".to_owned(),
-        role: String::new(),
+        role: crate::result::Role::Follower,
         requests: OpResult::new(""),
         readings: Vec::new(),
         settings: BTreeMap::new(),

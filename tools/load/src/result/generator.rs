@@ -20,19 +20,32 @@ pub struct Generator {
     pub cpu_share: Option<f64>,
     /// Time by which it started after the first generator, as the controller saw it.
     pub start_delay_ns: Option<u64>,
-    /// Words that complete "the generator", if it was late, saturated or lost.
-    pub fault: Option<String>,
+    pub fault: Option<GeneratorFault>,
+}
+
+/// Reason why a generator has not made its load, in words that complete "the generator".
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum GeneratorFault {
+    /// It was saturated or lost. A file has only the words, so each of its faults is read as this one.
+    Failed(String),
+    /// It started late or stood still.
+    Late(String),
+}
+
+impl GeneratorFault {
+    pub fn text(&self) -> &str {
+        let (GeneratorFault::Failed(text) | GeneratorFault::Late(text)) = self;
+        text
+    }
 }
 
 impl Generator {
-    /// First words of the fault of a generator that started late or stood still.
-    pub(crate) const LATE: &str = "was late";
-
     pub(crate) fn of(
         name: &str,
         run: Option<&RunResult>,
         start_delay: Option<Duration>,
-        fault: Option<String>,
+        fault: Option<GeneratorFault>,
     ) -> Generator {
         let cpu_share = run.map(|run| run.generator.total().div_duration_f64(run.duration));
         Generator {
@@ -47,6 +60,6 @@ impl Generator {
     }
 
     pub(crate) fn was_late(&self) -> bool {
-        (self.fault.as_ref()).is_some_and(|fault| fault.starts_with(Generator::LATE))
+        matches!(self.fault, Some(GeneratorFault::Late(_)))
     }
 }

@@ -10,8 +10,7 @@ use super::{OpResult, Packed};
 pub struct MemberResult {
     /// Name in the cluster, or else the endpoint.
     pub name: String,
-    /// `leader`, `follower`, `learner`, or [`MemberResult::CHANGED`].
-    pub role: String,
+    pub role: Role,
     /// Requests of all kinds that were sent to it, without a time series.
     pub requests: OpResult,
     /// Readings of `/metrics`, in order.
@@ -27,6 +26,27 @@ pub struct MemberResult {
     pub syncs: Option<Packed>,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Role {
+    Leader,
+    Follower,
+    Learner,
+    /// The member has gained or lost leadership during the run.
+    Changed,
+}
+
+impl Role {
+    pub fn name(self) -> &'static str {
+        match self {
+            Role::Leader => "leader",
+            Role::Follower => "follower",
+            Role::Learner => "learner",
+            Role::Changed => "changed",
+        }
+    }
+}
+
 /// Changes of a member's metrics since their previous read. A figure is missing after a restart.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Reading {
@@ -40,9 +60,6 @@ pub struct Reading {
 }
 
 impl MemberResult {
-    /// Role of a member that has gained or lost leadership during the run.
-    pub const CHANGED: &str = "changed";
-
     /// Returns the mean of a figure over all readings; NaN without any.
     pub(crate) fn mean(&self, of: fn(&Reading) -> Option<f64>) -> f64 {
         let values = self.readings.iter().filter_map(of);
@@ -85,7 +102,7 @@ pub(super) fn append(
                 .next();
         }
         if own.role != next.role {
-            MemberResult::CHANGED.clone_into(&mut own.role);
+            own.role = Role::Changed;
         }
     }
 }

@@ -74,6 +74,7 @@ fn run() -> RunResult {
         }),
         notes: vec!["\"quoted\" \u{1} <note>".to_owned()],
         partial: Some("server closed the connection".to_owned()),
+        has_reached_quota: false,
     }
 }
 

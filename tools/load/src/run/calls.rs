@@ -23,6 +23,8 @@ pub(crate) const WRONG_ANSWER: &str = "wrong answer";
 const TIMEOUT: &str = "timeout";
 const NOT_TAKEN: &str = "not taken";
 const BROKEN: &str = "connection broken";
+/// Status code of gRPC.
+const DEADLINE_EXCEEDED: u32 = 4;
 
 /// Bit of a token that marks a watch stream.
 const WATCH_TOKEN: u64 = 1 << 63;
@@ -451,7 +453,11 @@ impl CallTable {
                     self.rejected_token = Some(link);
                 }
                 // A server may give up before the client, or reset the stream at the client's deadline.
-                if late || code == "DeadlineExceeded" || text.contains("request timed out") {
+                let has_expired = matches!(
+                    end,
+                    End::Status(DEADLINE_EXCEEDED, _) | End::NoStatus(DEADLINE_EXCEEDED, _)
+                );
+                if late || has_expired || text.contains("request timed out") {
                     self.timed_out(kind, Some((link, sent_ns)), start_ns..now_ns, &code, &text);
                 } else {
                     self.failed(kind, Some(link), start_ns, &code, &text);

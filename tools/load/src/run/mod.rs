@@ -54,7 +54,7 @@ pub use compact::Compactions;
 pub(crate) use compact::{check_compaction, compact_all, compact_regularly};
 pub(crate) use quota::{Gauge, put_bytes};
 pub use ramp::ramp;
-pub(crate) use ramp::search;
+pub(crate) use ramp::{RateOrder, search};
 pub use record::{RecordClock, RecordSpec};
 pub(crate) use successes::whole_ns;
 pub use successes::{Gap, SuccessCounter};
@@ -339,7 +339,7 @@ pub(crate) fn run_told(
     let members = found.up.iter().filter(|_| spec.reports_members);
     result.members.extend(members.map(|member| MemberResult {
         name: member.name.clone(),
-        role: member.role().to_owned(),
+        role: member.role(),
         requests: OpResult::new("requests"),
         readings: Vec::new(),
         settings: BTreeMap::new(),
@@ -566,6 +566,7 @@ impl Coordinator<'_> {
         }
         let endings = self.endings.iter();
         if let Some(why) = endings.clone().find_map(|ending| ending.refusal.as_ref()) {
+            result.has_reached_quota = true;
             result.end_early(why);
         } else if endings.clone().any(|ending| ending.has_waited) {
             let note = "near the quota, the load has waited for the members' sizes: the figures are unreliable";

@@ -14,7 +14,7 @@ use super::worker::Plan;
 use super::{Survey, whole_ns};
 use crate::measure::{Coincidence, Evidence, Server};
 use crate::report::number::time;
-use crate::result::{INTERVALS_MAX, MemberResult, Reading, RunResult};
+use crate::result::{INTERVALS_MAX, Reading, Role, RunResult};
 use crate::wire::{MemberFacts, Metrics};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -74,7 +74,7 @@ pub(super) fn during(
                     .push(format!("{} restarted during the run", member.name));
             }
             if observed.has_changed_role {
-                MemberResult::CHANGED.clone_into(&mut member.role);
+                member.role = Role::Changed;
             }
             evidence.coincidences.extend(observed.coincidences);
             for (recording, offset_us) in observed

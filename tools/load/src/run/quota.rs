@@ -19,7 +19,7 @@ use crate::wire::{Access, MemberFacts as _, Method, Metrics};
 use crate::workload::WorkloadSpec;
 
 /// Begin of the reason why a load has ended for the quota.
-pub(super) const STOPPED: &str = "stopped before the quota";
+const STOPPED: &str = "stopped before the quota";
 /// Part of the quota that a load may fill. The rest is for other clients.
 const USABLE_SHARE: f64 = 0.95;
 /// Default quota of etcd, which versions before 3.6 report only in their metrics.

@@ -4,17 +4,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::{RunError, RunSpec, quota, run, whole_ns};
+use super::{RunError, RunSpec, run, whole_ns};
 use crate::output::note;
 use crate::progress::time_left;
 use crate::result::{Generator, Latency, OpResult, RampStep, RunResult};
 use crate::shape::{Ramp, RampSpec};
 use crate::workload::Kind;
 
+/// Place of a rate in a search. A repeated rate keeps its place.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RateOrder {
+    First,
+    Later,
+}
+
 /// Searches for the highest rate that holds. Returns the result of the best step, with all steps.
 pub fn ramp(spec: &RunSpec, ramp: RampSpec, stop: &Arc<AtomicBool>) -> Result<RunResult, RunError> {
     let mut is_first = true;
-    search(ramp, spec.progress, stop, |rate| {
+    search(ramp, spec.progress, stop, |rate, _| {
         let step = spec.step(rate, std::mem::take(&mut is_first));
         Ok(Some((run(&step, stop)?, step)))
     })
@@ -25,14 +32,18 @@ pub(crate) fn search(
     ramp: RampSpec,
     shows_progress: bool,
     stop: &AtomicBool,
-    mut measure: impl FnMut(f64) -> Result<Option<(RunResult, RunSpec)>, RunError>,
+    mut measure: impl FnMut(f64, RateOrder) -> Result<Option<(RunResult, RunSpec)>, RunError>,
 ) -> Result<RunResult, RunError> {
     let mut search = Ramp::new(ramp);
     let mut steps = Vec::new();
     let mut best: Option<RunResult> = None;
-    let (mut last, mut failure, mut repeated_rate) = (None, None, None);
+    let (mut last, mut failure, mut has_repeated) = (None, None, false);
     while let Some(rate) = search.next_rate() {
-        let (result, spec) = match measure(rate) {
+        let order = match steps.is_empty() {
+            true => RateOrder::First,
+            false => RateOrder::Later,
+        };
+        let (result, spec) = match measure(rate, order) {
             Ok(Some(measured)) => measured,
             Ok(None) => break,
             Err(error) if steps.is_empty() => return Err(error),
@@ -44,7 +55,7 @@ pub(crate) fn search(
         // Such a step says nothing about the servers. A virtual machine may pause at any time, so one repeat is worth it.
         if result.generators.iter().any(Generator::was_late)
             && !stop.load(Ordering::Relaxed)
-            && repeated_rate.replace(rate) != Some(rate)
+            && !std::mem::replace(&mut has_repeated, true)
         {
             if shows_progress {
                 note(format_args!(
@@ -54,11 +65,8 @@ pub(crate) fn search(
             last = Some(result);
             continue;
         }
-        let is_full = result
-            .partial
-            .as_ref()
-            .is_some_and(|why| why.starts_with(quota::STOPPED));
-        if is_full || result.generators.iter().any(|it| it.fault.is_some()) {
+        has_repeated = false;
+        if result.has_reached_quota || result.generators.iter().any(|it| it.fault.is_some()) {
             failure = result
                 .partial
                 .as_ref()
@@ -87,7 +95,8 @@ pub(crate) fn search(
             latency: latency.pack(),
             held,
         });
-        if held && search.knee() == Some(rate) {
+        // After a rate has held, the search tries only higher ones.
+        if held {
             best = Some(result);
         } else {
             last = Some(result);
@@ -154,13 +163,14 @@ fn tail_factor(result: &RunResult, asked: Duration, p99_max: Duration) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::result::GeneratorFault;
     use crate::shape::Shape;
     use crate::workload::WorkloadSpec;
 
     /// Goal: a search repeats a rate once after a late generator, and ends at any other fault of one.
     #[test]
     fn repeats_a_rate_after_a_late_generator() {
-        let check = |faults: &[Option<&str>], expected: &[f64]| {
+        let check = |faults: &[Option<&GeneratorFault>], expected: &[f64]| {
             let ramp = RampSpec {
                 start_rate: 100.0,
                 rate_max: 200.0,
@@ -169,13 +179,14 @@ mod tests {
                 p99_max: Duration::from_secs(1),
             };
             let mut rates = Vec::new();
-            let measure = |rate| {
+            let measure = |rate, order| {
+                assert_eq!(order == RateOrder::First, rate < 200.0);
                 let workload = WorkloadSpec::puts("k", 1, 1, 1);
                 let spec = RunSpec::new(Vec::new(), workload, Shape::steady(rate));
                 let (mut run, mut puts) = (RunResult::begin(""), OpResult::new(Kind::Put.name()));
                 (0..rate as u64).for_each(|_| puts.latency.record_ns(1_000));
                 (run.duration, run.operations) = (Duration::from_secs(1), vec![puts]);
-                let fault = faults[rates.len()].map(str::to_owned);
+                let fault = faults[rates.len()].cloned();
                 run.generators = vec![Generator::of("host", None, None, fault)];
                 rates.push(rate);
                 Ok(Some((run, spec)))
@@ -183,10 +194,14 @@ mod tests {
             search(ramp, false, &AtomicBool::new(false), measure).expect("a rate was tried");
             assert_eq!(rates, expected);
         };
-        let late = Some(Generator::LATE);
+        let late = GeneratorFault::Late(String::new());
+        let late = Some(&late);
         check(&[late, None, late, None], &[100.0, 100.0, 200.0, 200.0]);
         check(&[late, late], &[100.0, 100.0]);
-        check(&[Some("was saturated")], &[100.0]);
+        check(
+            &[Some(&GeneratorFault::Failed("was late".into()))],
+            &[100.0],
+        );
     }
 
     /// Goal: neither the number nor the speed of events makes a ramp believe that requests were answered in time.

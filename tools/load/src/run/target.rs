@@ -9,7 +9,7 @@ use kontiki_harness::messages::pb::kontiki::{Shard, ShardsResponse};
 use kontiki_harness::messages::{Member, MemberListResponse, StatusResponse};
 
 use crate::report::number::counted;
-use crate::result::{RunResult, Target};
+use crate::result::{Role, RunResult, Target};
 use crate::wire::{Access, CallError, Endpoint, MemberFacts, Method, Metrics, address};
 
 use super::{RunError, RunSpec};
@@ -58,11 +58,11 @@ impl Reached {
         UdpSocket::bind((self.address.ip(), 0)).is_ok()
     }
 
-    pub(super) fn role(&self) -> &'static str {
+    pub(super) fn role(&self) -> Role {
         match (self.leads(), self.status.is_learner) {
-            (true, _) => "leader",
-            (false, true) => "learner",
-            (false, false) => "follower",
+            (true, _) => Role::Leader,
+            (false, true) => Role::Learner,
+            (false, false) => Role::Follower,
         }
     }
 

@@ -80,11 +80,6 @@ impl Ramp {
         let halvings = ((missed - held) / (held * self.spec.precision)).log2();
         Some((halvings.ceil() as u32).min((STEPS_MAX - self.steps) as u32))
     }
-
-    /// Returns the highest rate that held.
-    pub fn knee(&self) -> Option<f64> {
-        self.held
-    }
 }
 
 #[cfg(test)]
@@ -108,7 +103,7 @@ mod tests {
             steps += 1;
         }
         assert!(ends.iter().all(|end| end.abs_diff(steps) <= 1), "{ends:?}");
-        (ramp.knee(), steps)
+        (ramp.held, steps)
     }
 
     /// Goal: the knee is found from below and from above, and a server that never holds ends the search.

@@ -119,7 +119,7 @@ pub(super) fn syncs(shown: &Shown<'_>) -> Vec<Block> {
         let members = run.result.members.iter().enumerate();
         let lines = Vec::from_iter(members.filter_map(|(colour, member)| {
             Some(Line {
-                name: format!("{} ({})", member.name, member.role),
+                name: format!("{} ({})", member.name, member.role.name()),
                 colour,
                 stroke: Stroke::Solid,
                 points: curve(&member.syncs.as_ref()?.unpack()),

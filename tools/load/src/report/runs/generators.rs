@@ -15,6 +15,8 @@ pub(super) fn table(shown: &Shown<'_>) -> Vec<Block> {
             it.cpu_share.unwrap_or(f64::NAN)
         })
         .time("start after the first", |(_, (it, _))| it.start_delay_ns)
-        .name("fault", |(_, (it, _))| it.fault.as_deref().unwrap_or("-"));
+        .name("fault", |(_, (it, _))| {
+            it.fault.as_ref().map_or("-", |fault| fault.text())
+        });
     Vec::from_iter((!rows.is_empty()).then(|| table.block()))
 }

@@ -17,7 +17,7 @@ pub(super) fn table(shown: &Shown<'_>) -> Vec<Block> {
     let table = shown
         .table(&rows)
         .name("member", |(_, member)| member.name.as_str())
-        .name("role", |(_, member)| member.role.as_str())
+        .name("role", |(_, member)| member.role.name())
         .count("count", |(_, member)| member.requests.count())
         .percentile(50.0, |(_, member)| latency(member, 0.5))
         .percentile(99.0, |(_, member)| latency(member, 0.99))
@@ -59,7 +59,11 @@ pub(super) fn over_time(shown: &Shown<'_>) -> Vec<Block> {
                 .filter(|(_, member)| member.mean(of).is_finite());
             if shown.single() {
                 lines.extend(members.map(|(colour, member)| {
-                    line(format!("{} ({})", member.name, member.role), colour, member)
+                    line(
+                        format!("{} ({})", member.name, member.role.name()),
+                        colour,
+                        member,
+                    )
                 }));
             } else {
                 let highest = members.max_by(|a, b| a.1.mean(of).total_cmp(&b.1.mean(of)));

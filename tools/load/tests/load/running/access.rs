@@ -43,7 +43,7 @@ fn secure_cluster_by_variables() {
             .filter(|member| member.requests.count() > 0),
     );
     assert!(
-        matches!(loaded[..], [only] if only.role != "follower"),
+        matches!(loaded[..], [only] if only.role != kontiki_load::result::Role::Follower),
         "{:?}",
         run.members
     );
