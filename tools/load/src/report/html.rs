@@ -1,81 +1,68 @@
-//! Report as one HTML page without network or script, light or dark as the reader's system.
+//! Report as one HTML page without network or script, light or dark as the reader's system. It is also well-formed XML.
 
-use super::markup::Element;
+use maud::{DOCTYPE, Markup, PreEscaped, html};
+
 use super::{Block, Chart, Report, Section};
 
 const STYLE: &str = include_str!("style.css");
+/// With this policy the page can load nothing, whatever it contains. maud would not close these elements for XML.
+const META: &str = r#"<meta charset="utf-8"/>
+<meta name="viewport" content="width=device-width, initial-scale=1"/>
+<meta http-equiv="Content-Security-Policy" content="default-src 'none'; style-src 'unsafe-inline'"/>"#;
 
 pub(super) fn page(report: &Report) -> String {
-    let head = Element::new("head")
-        .child(Element::new("meta").attribute("charset", "utf-8"))
-        .child(
-            Element::new("meta")
-                .attribute("name", "viewport")
-                .attribute("content", "width=device-width, initial-scale=1"),
-        )
-        .child(
-            // With this policy the page can load nothing, whatever it contains.
-            Element::new("meta")
-                .attribute("http-equiv", "Content-Security-Policy")
-                .attribute("content", "default-src 'none'; style-src 'unsafe-inline'"),
-        )
-        .child(Element::new("title").text(&report.title))
-        .child(Element::new("style").markup(STYLE));
-    let main = Element::new("main")
-        .child(Element::new("h1").text(&report.title))
-        .children(report.sections.iter().map(section));
-    let html = Element::new("html")
-        .attribute("lang", "en")
-        .child(head)
-        .child(Element::new("body").child(main));
-    let mut text = "<!DOCTYPE html>\n".to_owned();
-    html.write(&mut text);
-    text.push('\n');
-    text
-}
-
-fn section(section: &Section) -> Element {
-    let mut element = Element::new("section");
-    if !section.heading.is_empty() {
-        element = element.child(Element::new("h2").text(&section.heading));
-    }
-    let has_lines = |block: &Block| matches!(block, Block::Chart(Chart::Line(_)));
-    let groups = section.blocks.chunk_by(|a, b| has_lines(a) && has_lines(b));
-    element.children(groups.flat_map(|group| group.iter().map(|each| block(each, group.len() > 1))))
-}
-
-fn block(block: &Block, has_neighbour: bool) -> Element {
-    match block {
-        Block::Headline(text) => paragraph(text).attribute("class", "headline"),
-        Block::Text(text) => paragraph(text),
-        Block::Warning(text) | Block::Partial(text) => Element::new("p")
-            .attribute("class", "warning")
-            .attribute("role", "alert")
-            .text(text),
-        Block::Verbatim(text) => Element::new("pre").text(text),
-        Block::Facts(facts) => {
-            Element::new("dl").children(facts.shown().flat_map(|(name, value)| {
-                [
-                    Element::new("dt").text(name),
-                    Element::new("dd").text(value),
-                ]
-            }))
+    let page = html! {
+        (DOCTYPE)
+        html lang="en" {
+            head { (PreEscaped(META)) title { (report.title) } style { (PreEscaped(STYLE)) } }
+            body { main { h1 { (report.title) } @for each in &report.sections { (section(each)) } } }
         }
-        Block::Table(table) => table.to_element(),
-        Block::Chart(chart) => chart.to_element(has_neighbour),
+    };
+    permitted(&page) + "\n"
+}
+
+/// Replaces control characters, which HTML and XML forbid even when escaped.
+pub(super) fn permitted(markup: &Markup) -> String {
+    let is_forbidden = |c: char| {
+        c.is_control() && !matches!(c, '\t' | '\n') || matches!(c, '\u{fffe}' | '\u{ffff}')
+    };
+    markup.0.replace(is_forbidden, "\u{fffd}")
+}
+
+fn section(section: &Section) -> Markup {
+    let has_lines = |block: &Block| matches!(block, Block::Chart(Chart::Line(_)));
+    html! {
+        section {
+            @if !section.heading.is_empty() { h2 { (section.heading) } }
+            @for group in section.blocks.chunk_by(|a, b| has_lines(a) && has_lines(b)) {
+                @for each in group { (block(each, group.len() > 1)) "\n" }
+            }
+        }
+    }
+}
+
+fn block(block: &Block, has_neighbour: bool) -> Markup {
+    match block {
+        Block::Headline(text) => html! { p.headline { (with_commands(text)) } },
+        Block::Text(text) => html! { p { (with_commands(text)) } },
+        Block::Warning(text) | Block::Partial(text) => html! { p.warning role="alert" { (text) } },
+        Block::Verbatim(text) => html! { pre { (text) } },
+        Block::Facts(facts) => html! {
+            dl { @for (name, value) in facts.shown() { dt { (name) } dd { (value) } } }
+        },
+        Block::Table(table) => table.to_html(),
+        Block::Chart(chart) => chart.to_html(has_neighbour),
     }
 }
 
 /// Sets each command between backticks apart, so that one click selects it.
-fn paragraph(mut text: &str) -> Element {
-    let mut paragraph = Element::new("p");
+fn with_commands(mut text: &str) -> Markup {
+    let mut done = String::new();
     while let Some((before, rest)) = text.split_once('`')
         && let Some((command, after)) = rest.split_once('`')
     {
-        paragraph = paragraph
-            .text(before)
-            .child(Element::new("code").text(command));
+        done += &html! { (before) code { (command) } }.0;
         text = after;
     }
-    paragraph.text(text)
+    html! { (PreEscaped(done)) (text) }
 }

@@ -2,13 +2,12 @@
 //!
 //! A [`Report`] is a list of sections with text, tables and charts. Runs become a report in [`runs`] and [`pairs`];
 //! other results use the same parts. Summary, text and HTML are renderings of one report, so they cannot disagree. Must
-//! never measure, and never put a text from outside into HTML unescaped: everything goes through `markup`.
+//! never measure, and never put a text from outside into HTML unescaped: maud escapes it, or plotters in charts.
 
 pub mod chart;
 pub mod csv;
 pub mod hlog;
 mod html;
-mod markup;
 pub mod number;
 pub mod pairs;
 pub mod runs;

@@ -3,7 +3,8 @@
 //! Owns the alignment: names to the left, numbers to the right, columns as wide as their widest cell. A table is built
 //! column by column, so that each heading stands beside its value.
 
-use super::markup::Element;
+use maud::{Markup, html};
+
 use super::{Block, Unit, line, number};
 
 /// Length up to which a cell of a page is never broken into lines.
@@ -199,30 +200,21 @@ impl Table {
         }
     }
 
-    pub(super) fn to_element(&self) -> Element {
+    pub(super) fn to_html(&self) -> Markup {
         let align = |heading: &Heading| if heading.number { "number" } else { "name" };
-        let heading = |heading: &Heading| {
-            let cell = Element::new("th").attribute("class", align(heading));
-            cell.attribute("scope", "col").text(&heading.name)
+        let data = |cell: &Cell, heading| {
+            let is_long = cell.text.chars().count() > CELL_CHARACTERS_IN_ONE_LINE;
+            let [good, bad] = [true, false].map(|better| cell.better == Some(better));
+            html! { td.(align(heading)).good[good].bad[bad].long[is_long] { (cell.text) } }
         };
-        let cell = |(cell, heading): (&Cell, &Heading)| {
-            let mut class = align(heading).to_owned();
-            if let Some(better) = cell.better {
-                class += if better { " good" } else { " bad" };
-            }
-            if cell.text.chars().count() > CELL_CHARACTERS_IN_ONE_LINE {
-                class += " long";
-            }
-            let element = Element::new("td").attribute("class", class);
-            element.text(&cell.text)
-        };
-        let row =
-            |row: &Vec<Cell>| Element::new("tr").children(row.iter().zip(&self.headings).map(cell));
-        let head = Element::new("tr").children(self.headings.iter().map(heading));
-        let table = Element::new("table")
-            .child(Element::new("thead").child(head))
-            .child(Element::new("tbody").children(self.rows.iter().map(row)));
-        // A wide table scrolls inside the page.
-        Element::new("div").attribute("class", "wide").child(table)
+        html! {
+            // A wide table scrolls inside the page.
+            div.wide { table {
+                thead { tr { @for it in &self.headings { th.(align(it)) scope="col" { (it.name) } } } }
+                tbody { @for row in &self.rows {
+                    tr { @for (cell, heading) in row.iter().zip(&self.headings) { (data(cell, heading)) } } "\n"
+                } }
+            } }
+        }
     }
 }

@@ -7,12 +7,12 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use maud::{Markup, html};
 use plotters::prelude::*;
 use plotters::style::text_anchor::{HPos, Pos, VPos};
 
 use super::SERIES_COLOURS;
 use super::axis::Ruler;
-use crate::report::markup::Element;
 
 pub(super) const INK: RGBColor = RGBColor(0, 0, 0);
 pub(super) const SOFT: RGBColor = RGBColor(0, 0, 1);
@@ -99,14 +99,11 @@ pub(super) fn plot(
         labels: RefCell::default(),
     };
     marks(&canvas);
-    let values = Element::new("g")
-        .attribute("class", "values")
-        .children(canvas.values.take().into_values());
+    let values = html! { g.values { @for value in canvas.values.take().values() { (value) } } };
     // The backend closes the SVG when its last user is dropped.
     drop((canvas, chart, root));
     let end = svg.split_off(svg.rfind("</svg>").expect("the SVG is closed"));
-    values.write(&mut svg);
-    svg + &end
+    svg + &values.0 + &end
 }
 
 /// Area within the axes, in the coordinates of the values. A point beyond an axis is drawn at its end.
@@ -114,7 +111,7 @@ pub(super) struct Canvas<'a> {
     area: DrawingArea<SVGBackend<'a>, Cartesian2d<Ruler, Ruler>>,
     width: u32,
     /// Values under the pointer, by the row and column of their square.
-    values: RefCell<BTreeMap<(i32, i32), Element>>,
+    values: RefCell<BTreeMap<(i32, i32), Markup>>,
     /// Columns and row of each label.
     labels: RefCell<Vec<(Range<i32>, i32)>>,
 }
@@ -127,17 +124,9 @@ impl Canvas<'_> {
         let (x, y) = self.area.map_coordinate(&point);
         let half = (text.chars().count() as u32 * CHARACTER_WIDTH).min(self.width) / 2;
         let middle = x.clamp(half as i32, (self.width - half) as i32);
-        let target = Element::new("circle")
-            .attribute("cx", x.to_string())
-            .attribute("cy", y.to_string())
-            .attribute("r", "7");
-        let label = Element::new("text")
-            .attribute("x", middle.to_string())
-            .attribute("y", (y - 20).to_string())
-            .text(text);
         self.values.borrow_mut().insert(
             (y / VALUE_SPACING, x / VALUE_SPACING),
-            Element::new("g").child(target).child(label),
+            html! { g { circle cx=(x) cy=(y) r="7" {} text x=(middle) y=(y - 20) { (text) } } },
         );
     }
 

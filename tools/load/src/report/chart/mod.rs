@@ -20,8 +20,9 @@ pub use line::{Line, LineChart, Stroke};
 pub use ratio::{RatioChart, RatioRow};
 pub use strip::{Strip, StripChart};
 
+use maud::{Markup, PreEscaped, html};
+
 use super::MARK_NOTE;
-use super::markup::Element;
 use super::number::lacks_samples;
 
 /// Colours of series before they repeat.
@@ -58,7 +59,7 @@ impl Chart {
     }
 
     /// Draws the chart with its title and legend. A chart of lines takes half of the page if it `has_neighbour`.
-    pub(super) fn to_element(&self, has_neighbour: bool) -> Element {
+    pub(super) fn to_html(&self, has_neighbour: bool) -> Markup {
         let (drawing, names) = match self {
             Chart::Line(chart) if has_neighbour => (chart.draw(canvas::NARROW), chart.legend()),
             Chart::Line(chart) => (chart.draw(canvas::WIDE), chart.legend()),
@@ -84,23 +85,19 @@ impl Chart {
             Chart::Density(_) => Some(density::SHADES_NOTE.to_owned()),
             Chart::Bars(_) => None,
         };
-        let figure = Element::new("figure")
-            .attribute("class", width)
-            .child(Element::new("figcaption").text(self.title()))
-            .children(note.map(|text| Element::new("div").attribute("class", "legend").text(&text)))
-            .children(drawing.as_ref().and(legend(&names)));
-        match drawing {
-            Some(svg) => figure.child(
-                Element::new("div")
-                    .attribute("role", "img")
-                    .attribute("aria-label", self.title())
-                    .markup(&svg),
-            ),
-            None => figure.child(
-                Element::new("p")
-                    .attribute("class", "note")
-                    .text("No data to draw."),
-            ),
+        html! {
+            figure.(width) {
+                figcaption { (self.title()) }
+                @if let Some(text) = note { div.legend { (text) } }
+                @if let Some(svg) = drawing {
+                    // The title already gives a single name.
+                    @if names.len() > 1 { div.legend { @for entry in names { (legend_entry(entry)) } } }
+                    // Plotters has escaped its texts.
+                    div role="img" aria-label=(self.title()) { (PreEscaped(svg)) }
+                } @else {
+                    p.note { "No data to draw." }
+                }
+            }
         }
     }
 }
@@ -120,29 +117,15 @@ pub(crate) fn samples_note(percent: f64, samples: impl IntoIterator<Item = u64>)
     })
 }
 
-/// Draws names beside their colours; `None` for a single name, which the title already gives.
-fn legend(entries: &[(&String, usize, Stroke)]) -> Option<Element> {
-    if entries.len() < 2 {
-        return None;
+/// Draws a name beside its colour.
+fn legend_entry((name, colour, stroke): (&String, usize, Stroke)) -> Markup {
+    let is_dashed = matches!(stroke, Stroke::Dashed | Stroke::Mark);
+    html! {
+        span.key {
+            span.swatch.{ "b" (colour % SERIES_COLOURS) }.dot[stroke == Stroke::Dots].dashed[is_dashed] {}
+            (name)
+        }
     }
-    let entry = |(name, colour, stroke): &(&String, usize, Stroke)| {
-        let shape = match stroke {
-            Stroke::Solid => "",
-            Stroke::Dots => " dot",
-            Stroke::Dashed | Stroke::Mark => " dashed",
-        };
-        let class = format!("swatch b{}{shape}", colour % SERIES_COLOURS);
-        let swatch = Element::new("span").attribute("class", class);
-        Element::new("span")
-            .attribute("class", "key")
-            .child(swatch)
-            .text(name)
-    };
-    Some(
-        Element::new("div")
-            .attribute("class", "legend")
-            .children(entries.iter().map(entry)),
-    )
 }
 
 #[cfg(test)]

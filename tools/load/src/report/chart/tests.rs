@@ -202,9 +202,7 @@ fn verdicts() {
 }
 
 fn page(chart: &Chart) -> String {
-    let mut page = String::new();
-    chart.to_element(true).write(&mut page);
-    page
+    crate::report::html::permitted(&chart.to_html(true))
 }
 
 /// Makes a chart of each kind from the same values.
