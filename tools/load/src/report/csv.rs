@@ -1,7 +1,7 @@
 //! Results as comma-separated values: one row for each operation of a run, or for each second of it.
 //!
 //! For programs: plain numbers, with the unit in the name of the column, and the same columns for every workload.
-//! Fields from outside are quoted as in RFC 4180.
+//! Every text from outside must pass through [`as_text`].
 
 use serde_json::Value;
 
@@ -16,20 +16,20 @@ const LATENCY: &str = "count,mean_us,p50_us,p90_us,p99_us,p999_us,max_us";
 /// Formats one row for each operation of each run, and one row for an idle run. Costs are those of the whole run,
 /// divided by all its operations.
 pub fn operations(runs: &[RunResult]) -> String {
-    let mut text = format!(
+    let columns = format!(
         "{RUN},{LATENCY},seconds,per_second,errors,server_us_per_operation,server_rss_bytes,server_cpu_seconds,\
-         generator_us_per_operation,partial\n"
+         generator_us_per_operation,partial"
     );
-    let nothing = [OpResult::new("")];
+    let (nothing, mut rows) = ([OpResult::new("")], Vec::new());
     for (index, run) in runs.iter().enumerate() {
         let operations = match &run.operations[..] {
             [] => &nothing[..],
             operations => operations,
         };
         for operation in operations {
-            let fields = [
-                identity(index, run, operation),
-                latency(operation.count(), &operation.latency.summary()),
+            let mut row = identity(index, run, operation);
+            row.extend(latency(operation.count(), &operation.latency.summary()));
+            row.extend([
                 format!("{:.3}", run.duration.as_secs_f64()),
                 format!("{:.2}", run.per_second(operation.count())),
                 operation.error_count().to_string(),
@@ -38,85 +38,77 @@ pub fn operations(runs: &[RunResult]) -> String {
                     .map_or_else(String::new, |bytes| bytes.to_string()),
                 optional(run.server_cpu().map(|cpu| cpu.total().as_secs_f64())),
                 optional(run.generator_us_per_operation()),
-                quoted(run.partial.as_deref().unwrap_or_default()),
-            ];
-            push_row(&mut text, &fields);
+                as_text(run.partial.as_deref().unwrap_or_default()),
+            ]);
+            rows.push(row);
         }
     }
-    text
+    table(&columns, rows)
 }
 
 /// Formats one row for each second of each operation of each run.
 pub fn intervals(runs: &[RunResult]) -> String {
-    let mut text = format!("{RUN},second,length_seconds,{LATENCY},errors\n");
-    for (index, run) in runs.iter().enumerate() {
-        for operation in &run.operations {
-            let identity = identity(index, run, operation);
-            for interval in &operation.series {
-                let fields = [
-                    identity.clone(),
-                    interval.second.to_string(),
-                    format!("{:.3}", interval.length.as_secs_f64()),
-                    latency(interval.count(), interval.latency.summary()),
-                    interval.errors.to_string(),
-                ];
-                push_row(&mut text, &fields);
-            }
-        }
-    }
-    text
+    let rows = runs.iter().enumerate().flat_map(|(index, run)| {
+        run.operations.iter().flat_map(move |operation| {
+            operation.series.iter().map(move |interval| {
+                let mut row = identity(index, run, operation);
+                row.push(interval.second.to_string());
+                row.push(format!("{:.3}", interval.length.as_secs_f64()));
+                row.extend(latency(interval.count(), interval.latency.summary()));
+                row.push(interval.errors.to_string());
+                row
+            })
+        })
+    });
+    let columns = format!("{RUN},second,length_seconds,{LATENCY},errors");
+    table(&columns, rows)
 }
 
 /// Formats one row for each rate of a search, in the order of their trial.
 pub(crate) fn steps(steps: &[RampStep]) -> String {
-    let mut text = format!("offered_per_second,achieved_per_second,held,{LATENCY}\n");
-    for step in steps {
+    let rows = steps.iter().map(|step| {
         let all = step.latency.summary();
         let fields = [
             format!("{:.2}", step.offered_per_second),
             format!("{:.2}", step.achieved_per_second),
             step.held.to_string(),
-            latency(all.count, all),
         ];
-        push_row(&mut text, &fields);
-    }
-    text
+        fields.into_iter().chain(latency(all.count, all))
+    });
+    let columns = format!("offered_per_second,achieved_per_second,held,{LATENCY}");
+    table(&columns, rows)
 }
 
 /// Formats the fields of JSON objects that `columns` names, separated by commas. A missing field stays empty.
-pub(crate) fn of_objects(columns: &str, rows: impl IntoIterator<Item = Value>) -> String {
-    let mut text = format!("{columns}\n");
-    for row in rows {
-        let fields = columns.split(',').map(|column| match &row[column] {
+pub(crate) fn of_objects(columns: &str, objects: impl IntoIterator<Item = Value>) -> String {
+    let rows = objects.into_iter().map(|object| {
+        columns.split(',').map(move |column| match &object[column] {
             Value::Null => String::new(),
-            Value::String(text) => quoted(text),
+            Value::String(text) => as_text(text),
             other => other.to_string(),
-        });
-        push_row(&mut text, &fields.collect::<Vec<_>>());
+        })
+    });
+    table(columns, rows)
+}
+
+fn table(columns: &str, rows: impl IntoIterator<Item: IntoIterator<Item = String>>) -> String {
+    let mut writer = csv::Writer::from_writer(format!("{columns}\n").into_bytes());
+    for row in rows {
+        writer.write_record(row).expect("rows of equal length");
     }
-    text
+    String::from_utf8(writer.into_inner().expect("written to memory")).expect("made of texts")
 }
 
-fn push_row(text: &mut String, fields: &[String]) {
-    text.push_str(&fields.join(","));
-    text.push('\n');
-}
-
-fn identity(index: usize, run: &RunResult, operation: &OpResult) -> String {
+fn identity(index: usize, run: &RunResult, operation: &OpResult) -> Vec<String> {
     let (point, side, pair) = match &run.pairing {
-        Some(pairing) => (
-            quoted(&pairing.point),
-            quoted(&pairing.side),
-            pairing.pair.to_string(),
-        ),
+        Some(it) => (as_text(&it.point), as_text(&it.side), it.pair.to_string()),
         None => Default::default(),
     };
-    let label = quoted(&run.label);
-    let name = quoted(&operation.name);
-    format!("{index},{label},{point},{side},{pair},{name}")
+    let (label, name) = (as_text(&run.label), as_text(&operation.name));
+    vec![index.to_string(), label, point, side, pair, name]
 }
 
-fn latency(successes: u64, all: &Summary) -> String {
+fn latency(successes: u64, all: &Summary) -> impl Iterator<Item = String> {
     let times = [
         all.mean_ns,
         all.p50_ns,
@@ -126,22 +118,17 @@ fn latency(successes: u64, all: &Summary) -> String {
         all.max_ns,
     ];
     let times = times.map(|ns| format!("{:.3}", ns as f64 / 1e3));
-    format!("{successes},{}", times.join(","))
+    [successes.to_string()].into_iter().chain(times)
 }
 
 fn optional(value: Option<f64>) -> String {
     value.map_or_else(String::new, |value| format!("{value:.3}"))
 }
 
-/// Quotes a field if it needs quotes. An apostrophe keeps a spreadsheet from evaluating the field as a formula.
-fn quoted(text: &str) -> String {
-    let text = match text.trim_start().starts_with(['=', '+', '-', '@']) {
+/// Adds an apostrophe where a spreadsheet would evaluate the field as a formula.
+fn as_text(text: &str) -> String {
+    match text.trim_start().starts_with(['=', '+', '-', '@']) {
         true => format!("'{text}"),
         false => text.to_owned(),
-    };
-    if text.contains([',', '"', '\n', '\r']) {
-        format!("\"{}\"", text.replace('"', "\"\""))
-    } else {
-        text
     }
 }
