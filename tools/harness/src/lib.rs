@@ -7,7 +7,6 @@
 //! history    recorded operations, and the checker that judges them: the model of a store for all tests
 //! segments   log files of a data directory, seen from outside
 //! archive    data directories of released versions
-//! cpu        CPU time of processes, and binding to CPUs
 //! sandbox    a machine that refuses system calls
 //! ```
 //!
@@ -23,7 +22,6 @@
 pub mod archive;
 pub mod client;
 pub mod cluster;
-pub mod cpu;
 pub mod history;
 pub mod messages;
 pub mod sandbox;

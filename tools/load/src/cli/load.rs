@@ -242,7 +242,7 @@ impl LoadArguments {
     pub(super) fn run(&self, workload: WorkloadSpec) -> Result<ExitCode, Failure> {
         let mut spec = self.spec(workload)?;
         if let Some(cpu) = self.shape.cpu {
-            kontiki_harness::cpu::bind_to_cpu(cpu)
+            crate::measure::cpu::bind_to_cpu(cpu)
                 .map_err(|error| format!("--cpu {cpu}: {error}"))?;
         }
         let saved = self.saved()?;

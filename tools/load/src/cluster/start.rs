@@ -5,7 +5,6 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use kontiki_harness::cluster::Members;
-use kontiki_harness::cpu::bind_to_cpu;
 use kontiki_harness::server::Server;
 use rustix::thread::{CpuSet, sched_getaffinity};
 use serde::{Deserialize, Serialize};
@@ -14,6 +13,7 @@ use super::program::beside_this_executable;
 use super::proxy::Proxies;
 use super::{Cluster, ClusterError, Kind, Program, home, system, tls};
 use crate::flags::duration;
+use crate::measure::cpu::bind_to_cpu;
 use crate::wire::Access;
 
 /// Number of log lines in the error of a failed start.

@@ -11,9 +11,9 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use kontiki_harness::cpu::bind_to_cpu;
 use kontiki_harness::server::free_listener;
 
+use crate::measure::cpu::bind_to_cpu;
 use crate::result::{Latency, Optimum};
 
 /// Size of the file, which is overwritten again and again.

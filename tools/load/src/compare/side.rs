@@ -5,13 +5,13 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use kontiki_harness::client::block_on;
-use kontiki_harness::cpu::{CpuTime, MachineTime};
 
 use super::load::Load;
 use super::optimum::Samples;
 use super::point::Point;
 use super::{CompareError, Spec, baseline, judge};
 use crate::cluster::{Cluster, ClusterOptions, Placement};
+use crate::measure::cpu::{CpuTime, MachineTime};
 use crate::measure::machine_cpus;
 use crate::result::{Pairing, RunResult};
 use crate::run::{self, RunSpec};

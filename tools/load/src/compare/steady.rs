@@ -5,14 +5,13 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use kontiki_harness::cpu::CpuTime;
-
 use super::CompareError;
 use super::load::Load;
 use super::point::{Connections, Pace, Point, SteadyLoad};
 use super::side::Fresh;
 use crate::cluster::{Cluster, Kind};
 use crate::flags::{at_least, check_rate, duration};
+use crate::measure::cpu::CpuTime;
 use crate::output::note;
 use crate::report::pairs::distinct;
 use crate::result::{CHECKPOINTS_MIN, CpuCost, RunResult, Steady};

@@ -5,8 +5,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use kontiki_harness::cpu::{CpuTime, MachineTime};
-
+use crate::measure::cpu::{CpuTime, MachineTime};
 use crate::result::machine::{field, kibibytes};
 use crate::result::{CpuCost, RunResult, ServerCost};
 

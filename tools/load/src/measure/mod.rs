@@ -7,6 +7,7 @@
 mod causes;
 mod collect;
 mod cost;
+pub mod cpu;
 mod slowest;
 mod stalls;
 mod tally;
