@@ -8,7 +8,7 @@ mod figure;
 mod generator;
 mod host;
 mod latency;
-pub(crate) mod machine;
+mod machine;
 mod member;
 mod merge;
 mod optimum;

@@ -490,10 +490,8 @@ pub(super) fn stop_at_signals() -> Result<Arc<AtomicBool>, Failure> {
 
 /// Returns whether this process was started with SIGHUP ignored.
 fn ignores_hangups() -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let mask = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    mask.is_some_and(|mask| mask >> (SIGHUP - 1) & 1 == 1)
+    let status = procfs::process::Process::myself().and_then(|own| own.status());
+    status.is_ok_and(|status| status.sigign >> (SIGHUP - 1) & 1 == 1)
 }
 
 fn value_size(text: &str) -> Result<ValueSpec, String> {

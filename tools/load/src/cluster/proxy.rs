@@ -15,6 +15,8 @@ use std::time::Duration;
 
 use kontiki_harness::client::block_on;
 use kontiki_harness::server::{ServerOptions, free_listener};
+use procfs::net::TcpNetEntry;
+use procfs::process::{FDTarget, Process};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -27,8 +29,6 @@ const BUFFER_BYTES: usize = 64 * 1024;
 const DELAYED_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Limit of connections of all members together. Further ones are closed.
 const CONNECTIONS_MAX: usize = 1_024;
-/// Columns of local address, remote address and inode in `/proc/net/tcp`.
-const COLUMNS: (usize, usize, usize) = (1, 2, 9);
 
 /// Proxies of a cluster. Dropping them closes all connections.
 #[derive(Debug)]
@@ -176,8 +176,8 @@ impl State {
     /// Finds the missing owners of connections.
     fn find_owners(&mut self) {
         // Without /proc, connections have no owner.
-        let table = std::fs::read_to_string("/proc/net/tcp").unwrap_or_default();
-        let sockets: Vec<Vec<String>> = self.pids.iter().map(|pid| sockets_of(*pid)).collect();
+        let table = procfs::net::tcp().unwrap_or_default();
+        let sockets: Vec<Vec<u64>> = self.pids.iter().map(|pid| sockets_of(*pid)).collect();
         for connection in self.connections.values_mut() {
             if connection.from.is_none() {
                 connection.from = owner(&table, &sockets, connection.peer);
@@ -331,37 +331,21 @@ impl DelayLine {
 }
 
 /// Returns the owner of the socket that connects from `peer`: the member with its inode among the descriptors.
-fn owner(table: &str, sockets: &[Vec<String>], peer: SocketAddr) -> Option<usize> {
-    let socket = socket_of(table, peer.port())?;
-    let link = format!("socket:[{socket}]");
-    sockets.iter().position(|links| links.contains(&link))
+fn owner(table: &[TcpNetEntry], sockets: &[Vec<u64>], peer: SocketAddr) -> Option<usize> {
+    // A socket without a process has inode zero.
+    let socket = (table.iter()).find(|it| it.local_address == peer && it.inode != 0)?;
+    sockets.iter().position(|own| own.contains(&socket.inode))
 }
 
-/// Returns the link targets of a process's descriptors; empty if it does not run.
-fn sockets_of(pid: Option<u32>) -> Vec<String> {
-    let descriptors = pid.and_then(|pid| std::fs::read_dir(format!("/proc/{pid}/fd")).ok());
-    let target = |entry: std::fs::DirEntry| {
-        let link = std::fs::read_link(entry.path()).ok()?;
-        Some(link.to_str()?.to_owned())
-    };
-    descriptors
-        .into_iter()
-        .flatten()
-        .flatten()
-        .filter_map(target)
-        .collect()
-}
-
-/// Returns the inode of the connected socket with this local port.
-fn socket_of(table: &str, port: u16) -> Option<&str> {
-    let (local, _, number) = COLUMNS;
-    let port = format!(":{port:04X}");
-    table.lines().skip(1).find_map(|line| {
-        let columns: Vec<&str> = line.split_whitespace().collect();
-        let number = columns.get(number)?;
-        // A socket without a process has inode zero.
-        (columns.get(local)?.ends_with(&port) && *number != "0").then_some(*number)
+/// Returns the inodes of a process's sockets; empty if it does not run.
+fn sockets_of(pid: Option<u32>) -> Vec<u64> {
+    let descriptors = pid.and_then(|pid| Process::new(pid.cast_signed()).ok()?.fd().ok());
+    let all = descriptors.into_iter().flatten().flatten();
+    all.filter_map(|descriptor| match descriptor.target {
+        FDTarget::Socket(inode) => Some(inode),
+        _ => None,
     })
+    .collect()
 }
 
 #[cfg(test)]
@@ -375,7 +359,7 @@ mod tests {
         let address = listener.local_addr().expect("bound");
         let client = std::net::TcpStream::connect(address).expect("listens");
         let (_server, peer) = listener.accept().expect("connected");
-        let table = std::fs::read_to_string("/proc/net/tcp").expect("Linux");
+        let table = procfs::net::tcp().expect("Linux");
         let own = sockets_of(Some(std::process::id()));
         assert_eq!(owner(&table, &[Vec::new(), own], peer), Some(1));
         assert_eq!(owner(&table, &[Vec::new()], peer), None);

@@ -65,7 +65,8 @@ impl Side<'_> {
         let cpu = |cpu: &Option<usize>| cpu.map_or("any".to_owned(), |cpu| cpu.to_string());
         let mut workers = 0.0;
         for pid in cluster.pids() {
-            workers += CpuTime::of_io_workers(pid)?.total().as_secs_f64();
+            let time = CpuTime::of_threads(pid, |name| name.starts_with("iou-wrk-"));
+            workers += time.unwrap_or_default().total().as_secs_f64();
         }
         let target = &mut result.target;
         target.add(

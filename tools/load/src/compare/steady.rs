@@ -179,7 +179,7 @@ impl Fresh<'_> {
 fn counters(cluster: &Cluster, leader: Option<usize>) -> Steady {
     let shard_cpu = leader.and_then(|leader| {
         let pid = cluster.server(leader).ok()?.pid();
-        let CpuTime { user, system } = CpuTime::of_thread(pid, SHARD_THREAD).ok()??;
+        let CpuTime { user, system } = CpuTime::of_threads(pid, |name| name == SHARD_THREAD)?;
         Some(CpuCost { user, system })
     });
     let checkpoints = cluster.members.addresses().into_iter().map(|address| {

@@ -1,12 +1,12 @@
 //! CPU time and memory of the servers and of the generator, and the CPU time of their machine.
 
-use std::fs;
 use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use procfs::{CurrentSI as _, KernelStats};
+
 use crate::measure::cpu::{CpuTime, MachineTime};
-use crate::result::machine::{field, kibibytes};
 use crate::result::{CpuCost, RunResult, ServerCost};
 
 /// Shortest run with times of the machine, which the kernel counts in steps of 10 ms.
@@ -103,7 +103,7 @@ impl Process {
     fn new(pid: u32) -> Process {
         let mut process = Process {
             pid,
-            name: name_of(pid),
+            name: name_of(pid).unwrap_or_else(|| "server".into()),
             ..Process::default()
         };
         process.begin();
@@ -133,35 +133,23 @@ impl Process {
 }
 
 /// Returns the file name of the program.
-fn name_of(pid: u32) -> String {
-    let program = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    let program = program.split(|byte| *byte == 0).next().unwrap_or_default();
-    let program = String::from_utf8_lossy(program).into_owned();
-    let name = Path::new(&program)
-        .file_name()
-        .map(|name| name.to_string_lossy().into_owned());
-    name.unwrap_or_else(|| "server".into())
+fn name_of(pid: u32) -> Option<String> {
+    let words = procfs::process::Process::new(pid.cast_signed())
+        .ok()?
+        .cmdline()
+        .ok()?;
+    Some(Path::new(words.first()?).file_name()?.display().to_string())
 }
 
 /// Returns the resident memory of a process; zero if it has ended.
 pub(crate) fn rss_bytes(pid: u32) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    kibibytes(&field(&status, "VmRSS"))
+    let status = procfs::process::Process::new(pid.cast_signed()).and_then(|it| it.status());
+    status.ok().and_then(|it| it.vmrss).unwrap_or(0) * 1024
 }
 
 /// Returns the number of CPUs of the machine, including those that this process may not use.
 pub(crate) fn machine_cpus() -> usize {
-    count_cpus(&fs::read_to_string("/proc/stat").unwrap_or_default())
-}
-
-fn count_cpus(stat: &str) -> usize {
-    let single = |line: &&str| {
-        let digits = line
-            .strip_prefix("cpu")
-            .and_then(|rest| rest.split_whitespace().next());
-        digits.is_some_and(|digits| line.starts_with(&format!("cpu{digits}")))
-    };
-    stat.lines().filter(single).count().max(1)
+    KernelStats::current().map_or(1, |stats| stats.cpu_time.len().max(1))
 }
 
 #[cfg(test)]
@@ -171,11 +159,6 @@ mod tests {
     /// Goal: neither generator, members nor stolen time count as other processes. Unknown members give no figure.
     #[test]
     fn time_of_others() {
-        assert_eq!(
-            count_cpus("cpu  1 2 3\ncpu0 1 2 3\ncpu1 1 2 3\nintr 5\n"),
-            2
-        );
-        assert_eq!(count_cpus(""), 1);
         let each = |ns: u64| Duration::from_nanos(ns * machine_cpus() as u64);
         for (members, others_ns) in [(Some(each(5)), Some(3)), (None, None)] {
             let mut watched = Watched::new(&[]).expect("no process");
