@@ -8,6 +8,7 @@ pub mod addresses;
 pub mod advice;
 pub mod clock;
 pub mod dial;
+pub mod duration;
 pub mod flags;
 pub mod metrics;
 pub mod permission;

@@ -2,6 +2,8 @@
 //!
 //! Pure; every text from outside gives a value or a reason, never a panic.
 
+use kontiki_client::duration::{self, DurationError};
+
 /// Kind of value that a flag takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -44,8 +46,8 @@ pub enum ValueError {
     NotNumber,
     #[error("value out of range")]
     OutOfRange,
-    #[error("not a duration (examples: 300ms, 5s, 1h30m)")]
-    NotDuration,
+    #[error(transparent)]
+    Duration(#[from] DurationError),
     /// In a configuration file: a mapping or a list of mappings where one value belongs.
     #[error("not a single value")]
     NotScalar,
@@ -67,7 +69,7 @@ impl Value {
                 u32::try_from(number).map_err(|_| ValueError::OutOfRange)?;
                 Ok(Value::Uint(number))
             }
-            Kind::Duration => parse_duration(text).map(Value::Duration),
+            Kind::Duration => Ok(Value::Duration(duration::parse_ns(text)?)),
         }
     }
 
@@ -121,19 +123,13 @@ fn parse_bool(text: &str) -> Result<bool, ValueError> {
 }
 
 fn parse_int(text: &str) -> Result<i64, ValueError> {
-    let (negative, digits) = split_sign(text);
-    let magnitude = i128::from(parse_uint(digits)?);
-    let number = if negative { -magnitude } else { magnitude };
+    let magnitude = i128::from(parse_uint(text.strip_prefix(['-', '+']).unwrap_or(text))?);
+    let number = if text.starts_with('-') {
+        -magnitude
+    } else {
+        magnitude
+    };
     i64::try_from(number).map_err(|_| ValueError::OutOfRange)
-}
-
-/// Returns whether a number is negative, and its text without the sign.
-fn split_sign(text: &str) -> (bool, &str) {
-    match text.as_bytes().first() {
-        Some(b'-') => (true, &text[1..]),
-        Some(b'+') => (false, &text[1..]),
-        _ => (false, text),
-    }
 }
 
 /// Parses a decimal number, or one with a prefix: `0x` hexadecimal, `0o` or `0` octal, `0b` binary.
@@ -159,72 +155,6 @@ fn parse_uint(text: &str) -> Result<u64, ValueError> {
         return Err(ValueError::NotNumber);
     }
     u64::from_str_radix(&digits, radix).map_err(|_| ValueError::OutOfRange)
-}
-
-/// Parses `0`, or a sign and one or more pairs of decimal number and unit.
-fn parse_duration(text: &str) -> Result<i64, ValueError> {
-    let (negative, mut rest) = split_sign(text);
-    if rest == "0" {
-        return Ok(0);
-    }
-    if rest.is_empty() {
-        return Err(ValueError::NotDuration);
-    }
-    let mut nanos: i128 = 0;
-    while !rest.is_empty() {
-        let (whole, after_whole) = split_digits(rest);
-        let (fraction, after_number) = match after_whole.strip_prefix('.') {
-            Some(after_dot) => split_digits(after_dot),
-            None => ("", after_whole),
-        };
-        if whole.is_empty() && fraction.is_empty() {
-            return Err(ValueError::NotDuration);
-        }
-        let unit_end = after_number
-            .find(|c: char| c == '.' || c.is_ascii_digit())
-            .unwrap_or(after_number.len());
-        let (unit, after_unit) = after_number.split_at(unit_end);
-        let unit_nanos: i128 = match unit {
-            "ns" => 1,
-            "us" | "\u{b5}s" | "\u{3bc}s" => 1_000,
-            "ms" => 1_000_000,
-            "s" => 1_000_000_000,
-            "m" => 60_000_000_000,
-            "h" => 3_600_000_000_000,
-            _ => return Err(ValueError::NotDuration),
-        };
-        nanos += scaled(whole, unit_nanos)?;
-        // Digits below a nanosecond of the largest unit cannot change the result.
-        let fraction = &fraction[..fraction.len().min(FRACTION_DIGITS_MAX)];
-        if !fraction.is_empty() {
-            let divisor = 10_i128.pow(fraction.len() as u32);
-            nanos += scaled(fraction, unit_nanos)? / divisor;
-        }
-        if nanos > i128::from(i64::MAX) {
-            return Err(ValueError::OutOfRange);
-        }
-        rest = after_unit;
-    }
-    i64::try_from(if negative { -nanos } else { nanos }).map_err(|_| ValueError::OutOfRange)
-}
-
-/// Parsed digits of a fraction. An hour has 3.6e12 nanoseconds, so later digits do not matter.
-const FRACTION_DIGITS_MAX: usize = 15;
-
-fn split_digits(text: &str) -> (&str, &str) {
-    text.split_at(
-        text.find(|c: char| !c.is_ascii_digit())
-            .unwrap_or(text.len()),
-    )
-}
-
-/// Returns `digits` times `unit_nanos`. No digits are zero.
-fn scaled(digits: &str, unit_nanos: i128) -> Result<i128, ValueError> {
-    if digits.is_empty() {
-        return Ok(0);
-    }
-    let number: u64 = digits.parse().map_err(|_| ValueError::OutOfRange)?;
-    Ok(i128::from(number) * unit_nanos)
 }
 
 #[cfg(test)]
@@ -265,33 +195,6 @@ mod tests {
             Err(ValueError::OutOfRange),
         );
         check(Kind::Int, "--1", Err(ValueError::NotNumber));
-    }
-
-    /// Goal: durations are Go's, fractions and several units included.
-    #[test]
-    fn durations() {
-        let second = 1_000_000_000;
-        check(Kind::Duration, "0", Ok(Value::Duration(0)));
-        check(Kind::Duration, "5s", Ok(Value::Duration(5 * second)));
-        check(Kind::Duration, "1h30m", Ok(Value::Duration(5400 * second)));
-        check(Kind::Duration, "1.5s", Ok(Value::Duration(3 * second / 2)));
-        check(Kind::Duration, ".5s", Ok(Value::Duration(second / 2)));
-        check(Kind::Duration, "100us", Ok(Value::Duration(100_000)));
-        check(Kind::Duration, "100µs", Ok(Value::Duration(100_000)));
-        check(Kind::Duration, "-2ms", Ok(Value::Duration(-2_000_000)));
-        check(Kind::Duration, "5", Err(ValueError::NotDuration));
-        check(Kind::Duration, "", Err(ValueError::NotDuration));
-        check(Kind::Duration, "-", Err(ValueError::NotDuration));
-        check(Kind::Duration, ".s", Err(ValueError::NotDuration));
-        check(Kind::Duration, "5 s", Err(ValueError::NotDuration));
-        check(Kind::Duration, "9999999999h", Err(ValueError::OutOfRange));
-        check(
-            Kind::Duration,
-            "99999999999999999999s",
-            Err(ValueError::OutOfRange),
-        );
-        let long = format!("0.{}s", "9".repeat(400));
-        check(Kind::Duration, &long, Ok(Value::Duration(second - 1)));
     }
 
     /// Goal: a file's numbers were read otherwise than by etcd: `0100` as 100, and `1e2` not at all.
