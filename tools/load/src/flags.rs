@@ -4,6 +4,8 @@ use std::fmt::Debug;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use kontiki_client::duration::parse_ns;
+
 use crate::output::note;
 use crate::shape::RATE_MAX;
 
@@ -58,26 +60,12 @@ pub(crate) fn check_rate(rate: f64) -> Result<(), String> {
     }
 }
 
-/// Parses `1.5s`, `20ms`, `250us`, `2m` or `1h`.
+/// Parses a duration in Go's syntax. It may be at most a year, so that points in time cannot overflow.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let form = || format!("{text:?} is not a duration such as 30s, 20ms, 250us, 2m or 1h");
-    let unit_at = text
-        .find(|letter: char| letter.is_ascii_alphabetic())
-        .ok_or_else(form)?;
-    let (number, unit) = text.split_at(unit_at);
-    let seconds = match unit {
-        "us" => 1e-6,
-        "ms" => 1e-3,
-        "s" => 1.0,
-        "m" => 60.0,
-        "h" => 3600.0,
-        _ => return Err(form()),
-    };
-    let number: f64 = number.parse().map_err(|_| form())?;
-    // At most a year, so that points in time cannot overflow.
-    let within = |seconds: &f64| (0.0..=365.0 * 86_400.0).contains(seconds);
-    let seconds = Some(number * seconds).filter(within).ok_or_else(form)?;
-    Ok(Duration::from_secs_f64(seconds))
+    let nanos = parse_ns(text).map_err(|error| format!("{text:?}: {error}"))?;
+    let time = u64::try_from(nanos).ok().map(Duration::from_nanos);
+    time.filter(|time| *time <= Duration::from_hours(365 * 24))
+        .ok_or_else(|| format!("{text:?} must be from zero to a year"))
 }
 
 /// Parses flags that are separated by blanks.
@@ -102,7 +90,9 @@ mod tests {
         check("1.5s", Some(1_500_000));
         check("2m", Some(120_000_000));
         check("1h", Some(3_600_000_000));
-        for wrong in ["", "5", "s", "-1s", "nans", "5d", "1e9h"] {
+        check("1m30s", Some(90_000_000));
+        check("0", Some(0));
+        for wrong in ["", "5", "s", "-1s", "nans", "5d", "1e9h", "8761h"] {
             check(wrong, None);
         }
     }
