@@ -136,11 +136,8 @@ pub(super) fn json_of<T: serde::de::DeserializeOwned>(command: &mut Command) -> 
     if !output.status.success() {
         let errors = String::from_utf8_lossy(&output.stderr);
         let errors = errors.trim().trim_start_matches("kontiki: ");
-        return Err(match errors.contains("'--describe'") {
-            true => {
-                format!("{program} is older than this program; name a newer one with --kontiki")
-            }
-            false if errors.is_empty() => format!("{program} has failed ({})", output.status),
+        return Err(match errors.is_empty() {
+            true => format!("{program} has failed ({})", output.status),
             false => errors.replace(char::is_control, " "),
         });
     }
