@@ -2,7 +2,7 @@
 //!
 //! The advice covers the longest delay with a margin. A shorter timeout that has outlasted this delay is kept all the same.
 
-use kontiki_engine::base::advice::{Advice, WINDOW_MINUTES};
+use kontiki_engine::base::advice::Advice;
 use kontiki_engine::base::timeouts::TimeoutSource;
 
 use super::choice::{Alternative, is_clearly_faster, present_name};
@@ -44,19 +44,14 @@ impl Present {
         let mut witnesses = pages.iter().filter(|page| {
             leader_seconds == 0 || page.sum("kontiki_quorum_window_seconds") > Some(0.0)
         });
-        // Older versions do not report the causes of their elections.
-        let has_new_leader = leader_seconds < 60 * (WINDOW_MINUTES as u64 - 1)
-            && highest("etcd_server_leader_changes_seen_total") > 1;
         Some(Present {
             heartbeat_ms: page.of_root("kontiki_heartbeat_interval_milliseconds")?,
             election_ms,
             longest_ms: highest("kontiki_election_timeout_milliseconds"),
             source: page.label("kontiki_timeout_source", "source")?.to_owned(),
             leader_seconds,
-            has_timed_out: witnesses.any(|page| {
-                page.of_root("kontiki_silent_leader_replaced")
-                    .map_or(has_new_leader, |value| value > 0)
-            }),
+            has_timed_out: witnesses
+                .any(|page| page.sum("kontiki_silent_leader_replaced") > Some(0.0)),
         })
     }
 

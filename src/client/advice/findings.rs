@@ -190,7 +190,7 @@ impl Facts {
     /// Returns the size and the quota of the fullest shard, if it nears its quota and has the memory to reach it.
     fn near_quota(&self) -> Option<(f64, f64)> {
         let values = |name| self.metrics.series(name).map(|(_, value)| value);
-        // Older builds and etcd lack this metric.
+        // etcd lacks this metric.
         let mut configured = values("kontiki_quota_bytes");
         values("etcd_mvcc_db_total_size_in_bytes")
             .zip(values("etcd_server_quota_backend_bytes"))

@@ -60,21 +60,21 @@ func TestTuneConclusion(t *testing.T) {
 	t.Parallel()
 	const set = "Run `kontiki timeouts set --heartbeat-interval "
 	for _, c := range []struct {
-		source                            string
-		timeout, syncMs, seconds, leaders int
-		want                              string
+		source                           string
+		timeout, syncMs, seconds, silent int
+		want                             string
 	}{
-		{"adaptive", 250, 521, 60, 1, "Keep the adaptive timeout, now 250 ms (failover in about 250 ms, no election in the last 60 s) rather than a fixed 2090 ms (failover"},
-		{"adaptive", 1000, 1, 5, 1, "Keep the adaptive"},
-		{"adaptive", 250, 1, 590, 1, set + "5 --election-timeout 50`"},
-		{"set", 250, 521, 590, 4, "Keep the present"},
-		{"set", 250, 521, 60, 4, set + "209 --election-timeout 2090`"},
-		{"set", 60, 1, 590, 1, "Keep the present"},
-		{"flags", 1000, 1, 60, 1, set + "25 --election-timeout 250`"},
-		{"lease-reads", 1000, 1, 590, 1, "Keep the 1000 ms that lease reads need"},
-		{"back-off", 280, 1, 5, 9, set},
+		{"adaptive", 250, 521, 60, 0, "Keep the adaptive timeout, now 250 ms (failover in about 250 ms, no election in the last 60 s) rather than a fixed 2090 ms (failover"},
+		{"adaptive", 1000, 1, 5, 0, "Keep the adaptive"},
+		{"adaptive", 250, 1, 590, 0, set + "5 --election-timeout 50`"},
+		{"set", 250, 521, 590, 0, "Keep the present"},
+		{"set", 250, 521, 60, 1, set + "209 --election-timeout 2090`"},
+		{"set", 60, 1, 590, 0, "Keep the present"},
+		{"flags", 1000, 1, 60, 0, set + "25 --election-timeout 250`"},
+		{"lease-reads", 1000, 1, 590, 0, "Keep the 1000 ms that lease reads need"},
+		{"back-off", 280, 1, 5, 1, set},
 	} {
-		url := serveDelays(t, c.source, c.timeout, c.syncMs, c.seconds, c.leaders)
+		url := serveDelays(t, c.source, c.timeout, c.syncMs, c.seconds, c.silent)
 		// This server has no gRPC, so any change would fail.
 		keeps := strings.HasPrefix(c.want, "Keep")
 		out, err := output(t, member.Subject(t).Binary, "tune", fmt.Sprint("--apply=", keeps), "--endpoints", url)
@@ -91,13 +91,14 @@ const silence = "kontiki_silent_leader_replaced"
 func TestTuneAfterElections(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
-		leader, follower, want string
+		leader, follower int
+		want             string
 	}{
-		{" 0", " 0", "Keep the present"},
-		{" 0", " 1", "Keep the present"},
-		{" 1", " 0", "--election-timeout 6000`"},
+		{0, 0, "Keep the present"},
+		{0, 1, "Keep the present"},
+		{1, 0, "--election-timeout 6000`"},
 	} {
-		urls := serveDelays(t, "set", 250, 1500, 7, 2, silence+c.leader) + "," + serveDelays(t, "set", 250, 0, 0, 2, silence+c.follower)
+		urls := serveDelays(t, "set", 250, 1500, 7, c.leader) + "," + serveDelays(t, "set", 250, 0, 0, c.follower)
 		prints(t, c.want, member.Subject(t).Binary, "tune", "--endpoints", urls)
 	}
 }
@@ -210,14 +211,14 @@ func awaitLeader(t *testing.T, members []*member.Member) (leader *member.Member)
 func TestTuneWithDistantMember(t *testing.T) {
 	t.Parallel()
 	const link = "etcd_network_peer_round_trip_time_seconds"
-	url := serveDelays(t, "adaptive", 250, 1, 60, 1, link+`_bucket{To="b",le="0.4096"} 1000`, link+`_sum{To="b"} 280`)
+	url := serveDelays(t, "adaptive", 250, 1, 60, 0, link+`_bucket{To="b",le="0.4096"} 1000`, link+`_sum{To="b"} 280`)
 	prints(t, "now 250 ms (failover in about 1370 ms", member.Subject(t).Binary, "tune", "--endpoints", url)
 }
 
 // TestTuneUnequalFlags: one member with the advised timeout does not hide the long timeout of another.
 func TestTuneUnequalFlags(t *testing.T) {
 	t.Parallel()
-	urls := serveDelays(t, "flags", 250, 1, 60, 1) + "," + serveDelays(t, "flags", 1000, 1, 60, 1)
+	urls := serveDelays(t, "flags", 250, 1, 60, 0) + "," + serveDelays(t, "flags", 1000, 1, 60, 0)
 	out, err := output(t, member.Subject(t).Binary, "tune", "--endpoints", urls)
 	if err != nil || !strings.Contains(out, "to replace the present timeout of 250 to 1000 ms") {
 		t.Errorf("%v:\n%s", err, out)
@@ -227,7 +228,7 @@ func TestTuneUnequalFlags(t *testing.T) {
 // TestTuneProveWithLeaseReads: a sweep of local members does not decide about the timeout of lease reads.
 func TestTuneProveWithLeaseReads(t *testing.T) {
 	t.Parallel()
-	url := serveDelays(t, "lease-reads", 1000, 1, 590, 1)
+	url := serveDelays(t, "lease-reads", 1000, 1, 590, 0)
 	out, err := output(t, member.Subject(t).Binary, "tune", "--prove", "--load=echo", "--out", t.TempDir(), "--endpoints", url)
 	if err != nil || strings.Contains(out, "--present") || !strings.Contains(out, "Keep the 1000 ms that lease reads need") {
 		t.Errorf("%v:\n%s", err, out)
@@ -244,7 +245,7 @@ func TestTuneJSON(t *testing.T) {
 		}
 		return err
 	}
-	url := serveDelays(t, "lease-reads", 1000, 1, 590, 1)
+	url := serveDelays(t, "lease-reads", 1000, 1, 590, 0)
 	for _, flags := range []string{"", "--apply", "--prove --load=echo"} {
 		member.Must(0, check(url, flags, `"election_ms":1000`, `"election_ms":50`, `"p99_ms":null`, `"sync_ms_longest":1.0`,
 			`"keep":true`, `"applied":false`, `"conclusion":"Keep the 1000 ms`))
@@ -258,7 +259,8 @@ func TestTuneJSON(t *testing.T) {
 }
 
 // serveDelays returns the URL of a server with the metrics of a leader on a LAN.
-func serveDelays(t *testing.T, source string, timeout, syncMs, seconds, leaders int, more ...string) string {
+// silent is 1 if it has replaced a silent leader.
+func serveDelays(t *testing.T, source string, timeout, syncMs, seconds, silent int, more ...string) string {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprintf(w, `etcd_disk_wal_fsync_duration_seconds_bucket{le="+Inf"} 1
 etcd_network_peer_round_trip_time_seconds_bucket{To="a",le="0.0002"} 1
@@ -271,8 +273,8 @@ kontiki_timeout_source{source=%q} 1
 kontiki_election_timeout_milliseconds %d
 kontiki_quorum_sync_longest_microseconds %d000
 kontiki_quorum_window_seconds %d
-etcd_server_leader_changes_seen_total %d
-`, source, timeout, syncMs, seconds, leaders)
+kontiki_silent_leader_replaced %d
+`, source, timeout, syncMs, seconds, silent)
 		fmt.Fprintln(w, strings.Join(more, "\n"))
 	}))
 	t.Cleanup(server.Close)
