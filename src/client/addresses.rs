@@ -19,15 +19,11 @@ use crate::{ClientError, now};
 const NAMES_MAX: usize = 1_024;
 /// Time for which a failed lookup answers for its name, so that all of its callers get the error.
 const FAILURE_TIME: Duration = Duration::from_millis(100);
-/// Duration from which a failed lookup counts as a timeout. The C library reports silence like any failure of a server.
-const SILENCE: Duration = Duration::from_secs(1);
-/// Age at which a lookup is given up. Some sources of the C library never respond.
-const LOOKUP_TIME_MAX: Duration = Duration::from_mins(1);
 
 type Name = (String, u16);
 
 enum State {
-    Pending { since: Instant },
+    Pending,
     Found(Vec<SocketAddr>),
     Failed { error: io::Error, at: Instant },
 }
@@ -63,16 +59,16 @@ pub fn look_up(url: &Url, due: Instant) -> io::Result<Vec<SocketAddr>> {
             Some(State::Failed { error, at }) if *at + FAILURE_TIME > begun => {
                 return Err(io::Error::new(error.kind(), error.to_string()));
             }
-            Some(State::Pending { since }) if *since + LOOKUP_TIME_MAX > begun => {}
+            Some(State::Pending) => {}
             _ => {
                 spawn_lookup(name.clone())?;
                 if names.len() >= NAMES_MAX {
-                    names.retain(|_, state| matches!(state, State::Pending { .. }));
+                    names.retain(|_, state| matches!(state, State::Pending));
                 }
-                names.insert(name.clone(), State::Pending { since: now() });
+                names.insert(name.clone(), State::Pending);
             }
         }
-        let wait_max = due.min(begun + LOOKUP_TIME_MAX).since(now());
+        let wait_max = due.since(now());
         if wait_max.is_zero() {
             return Err(hosts::timed_out(url.host()));
         }
@@ -122,18 +118,12 @@ pub(crate) fn connect<T>(
     })
 }
 
-/// The C library takes no deadline, so a lookup has a thread of its own.
+/// A lookup outlasts the deadlines of its callers, so it has a thread of its own.
 fn spawn_lookup(name: Name) -> io::Result<()> {
     let thread = std::thread::Builder::new().name("resolver".into());
     let spawned = thread.spawn(move || {
-        let begun = now();
-        let result = hosts::look_up(&name.0, name.1).map_err(|error| {
-            match now().since(begun) >= SILENCE && !hosts::is_unknown_name(&error) {
-                true => io::Error::new(io::ErrorKind::TimedOut, error),
-                false => error,
-            }
-        });
-        if let Some(state @ State::Pending { .. }) = names().get_mut(&name) {
+        let result = hosts::look_up(&name.0, name.1);
+        if let Some(state @ State::Pending) = names().get_mut(&name) {
             *state = result.map_or_else(|error| State::Failed { error, at: now() }, State::Found);
         }
         LOOKUP_ENDED.notify_all();

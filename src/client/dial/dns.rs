@@ -1,24 +1,24 @@
-//! Queries to name servers, with the order and the time limits of Go's resolver.
+//! Lookups in DNS. They block their thread, and have no cache.
 //!
-//! The C library's `getaddrinfo` lacks SRV records, and misses some addresses that etcd finds.
+//! The resolver gets one absolute name and one server at a time. Its own loops would hide a failure in one search domain
+//! behind an absence in the next, and would not try the next server after a refusal or a timeout.
 
 use std::collections::BTreeSet;
-use std::fs::File;
-use std::io::ErrorKind::{Interrupted, WouldBlock};
-use std::io::{self, Read, Write};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
-use std::time::{Duration, Instant};
+use std::io;
+use std::net::{IpAddr, SocketAddr};
 
-use simple_dns::rdata::{OPT, RData};
-use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE, header_buffer};
+use futures_util::future::join_all;
+use hickory_resolver::Resolver;
+use hickory_resolver::config::{NameServerConfig, ResolveHosts, ResolverConfig};
+use hickory_resolver::net::{DnsError, NetError};
+use hickory_resolver::proto::op::ResponseCode;
+use hickory_resolver::proto::rr::{Name, RData, RecordType};
 
 use super::resolv_conf::ResolvConf;
+use super::sockets::Sockets;
 
-/// Size of a response over UDP that queries allow, as in Go. Without EDNS it is 512 bytes.
-const UDP_RESPONSE_BYTES_MAX: u16 = 1_232;
-const HEADER_BYTES: usize = 12;
-/// Kind of the error for a server that declines a query. No socket fails with it.
-const REFUSED: io::ErrorKind = io::ErrorKind::NotFound;
+/// Records of addresses, in the order in which they are tried.
+pub(super) const ADDRESS_TYPES: [RecordType; 2] = [RecordType::A, RecordType::AAAA];
 
 /// Hosts and ports of a service.
 pub type Targets = BTreeSet<(String, u16)>;
@@ -34,11 +34,10 @@ pub fn look_up_srv(services: &[String], server: Option<SocketAddr>) -> Vec<io::R
     let names = Vec::from_iter(services.iter().map(|name| conf.absolute_names(name)));
     let mut nothing = Vec::from_iter(services.iter().map(|_| Ok(Targets::new())));
     for domain in 0..names.iter().map(Vec::len).min().unwrap_or(0) {
-        let results = Vec::from_iter(
-            names
-                .iter()
-                .map(|names| ask_any(&conf, &names[domain], TYPE::SRV, target_of)),
-        );
+        let results = Vec::from_iter(names.iter().map(|names| {
+            let records = ask_any(&conf, &names[domain], &[RecordType::SRV])?;
+            Ok(Targets::from_iter(records.iter().filter_map(target_of)))
+        }));
         if results.iter().flatten().any(|found| !found.is_empty()) {
             return results;
         }
@@ -51,193 +50,174 @@ pub fn look_up_srv(services: &[String], server: Option<SocketAddr>) -> Vec<io::R
     nothing
 }
 
-/// Returns the addresses of `host` in the first search domain that has any, those of IPv4 first.
-pub(crate) fn look_up_addresses(conf: &ResolvConf, host: &str) -> Vec<IpAddr> {
-    let in_domain = |name: &String| {
-        let ask = |kind| ask_any(conf, name, kind, address_of).unwrap_or_default();
-        // Side by side, so that a silent domain costs its timeouts once.
-        std::thread::scope(|scope| {
-            let v6 = std::thread::Builder::new().spawn_scoped(scope, || ask(TYPE::AAAA));
-            let mut addresses = ask(TYPE::A);
-            addresses.extend(
-                v6.ok()
-                    .and_then(|thread| thread.join().ok())
-                    .unwrap_or_default(),
-            );
-            Vec::from_iter(addresses)
-        })
-    };
-    let names = conf.absolute_names(host);
-    let found = names.iter().map(in_domain).find(|found| !found.is_empty());
-    found.unwrap_or_default()
+/// Returns the addresses of `host` in the first search domain that has any. Does not read the hosts file.
+pub fn look_up_addresses(host: &str) -> io::Result<Vec<IpAddr>> {
+    let conf = ResolvConf::read();
+    let mut failure = unknown_name(host);
+    for name in conf.absolute_names(host) {
+        match ask_any(&conf, &name, &ADDRESS_TYPES) {
+            Ok(records) if records.is_empty() => {}
+            Ok(records) => return Ok(records.iter().filter_map(RData::ip_addr).collect()),
+            Err(error) => failure = graver(Some(failure), error),
+        }
+    }
+    Err(failure)
+}
+
+/// Returns the error for a name without an address.
+#[must_use]
+pub fn unknown_name(host: &str) -> io::Error {
+    Cause::Absent.error(format!("{host} has no address in /etc/hosts or DNS"))
+}
+
+/// Returns whether a lookup has proved that the name has no address in any search domain.
+#[must_use]
+pub fn is_unknown_name(error: &io::Error) -> bool {
+    Cause::of(error) == Cause::Absent
 }
 
 /// Returns whether all failed queries of a lookup were refused. A server without upstream servers refuses unknown names.
 #[must_use]
 pub fn is_refusal(error: &io::Error) -> bool {
-    error.kind() == REFUSED
+    Cause::of(error) == Cause::Refused
 }
 
-/// Returns the error to report. A refusal never hides another failure.
+/// Reason why a lookup has no records. Of several reasons, the one that comes last here is reported.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Cause {
+    Absent,
+    Refused,
+    Failed,
+    Silent,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("{1}")]
+struct LookupError(Cause, String);
+
+impl Cause {
+    fn of(error: &io::Error) -> Cause {
+        let inner = error.get_ref().and_then(|inner| inner.downcast_ref());
+        inner.map_or(Cause::Failed, |LookupError(cause, _)| *cause)
+    }
+
+    fn error(self, text: String) -> io::Error {
+        let kind = match self {
+            Cause::Silent => io::ErrorKind::TimedOut,
+            _ => io::ErrorKind::Other,
+        };
+        io::Error::new(kind, LookupError(self, text))
+    }
+}
+
 fn graver(earlier: Option<io::Error>, error: io::Error) -> io::Error {
-    earlier
-        .filter(|earlier| !is_refusal(earlier))
-        .unwrap_or(error)
+    let earlier = earlier.filter(|earlier| Cause::of(earlier) >= Cause::of(&error));
+    earlier.unwrap_or(error)
 }
 
-/// Returns the records of the first useful response, as far as `read` takes them.
-fn ask_any<T: Ord>(
+/// Returns the records of the first server that has some, or proves that there are none.
+fn ask_any(conf: &ResolvConf, name: &str, types: &[RecordType]) -> io::Result<Vec<RData>> {
+    // A search domain may make a name too long to exist.
+    let Ok(name) = Name::from_ascii(name) else {
+        return Ok(Vec::new());
+    };
+    let ask_all = || {
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let runtime = builder.enable_all().build()?;
+        let mut failure = None;
+        for &server in (0..conf.attempts).flat_map(|_| &conf.servers) {
+            let (cause, text) = match runtime.block_on(ask(conf, server, &name, types, true)) {
+                Ok(Some(records)) => return Ok(records),
+                Ok(None) => (
+                    Cause::Refused,
+                    "the response is empty: the name has no such record, or the server offers no recursion".into(),
+                ),
+                Err(NetError::Dns(DnsError::ResponseCode(ResponseCode::Refused))) => {
+                    (Cause::Refused, "the query was refused".into())
+                }
+                Err(error @ NetError::Timeout) => (Cause::Silent, error.to_string()),
+                Err(error) => (Cause::Failed, error.to_string()),
+            };
+            let text = format!("name server {server}, asked for {name}: {text}");
+            failure = Some(graver(failure, cause.error(text)));
+        }
+        Err(failure.expect("there is a server and an attempt"))
+    };
+    // The caller's thread may have a runtime already.
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().name("resolver".into());
+        let asking = thread.spawn_scoped(scope, ask_all)?;
+        asking.join().expect("no lookup panics")
+    })
+}
+
+/// Asks one server for all types side by side. Returns `None` if its responses are empty and prove nothing, as those of
+/// a server that neither has the zone nor asks other servers.
+async fn ask(
     conf: &ResolvConf,
-    name: &str,
-    kind: TYPE,
-    read: fn(&RData<'_>) -> Option<T>,
-) -> io::Result<BTreeSet<T>> {
-    let mut failure = None;
-    for &server in (0..conf.attempts).flat_map(|_| &conf.servers) {
-        match ask(conf, server, name, kind).and_then(|bytes| records_of(&bytes, read)) {
-            Ok(found) => return Ok(found),
-            Err(error) => {
-                let text = format!("name server {server}, asked for {name}: {error}");
-                failure = Some(graver(failure, io::Error::new(error.kind(), text)));
-            }
-        }
-    }
-    Err(failure.expect("there is a server and an attempt"))
-}
-
-fn ask(conf: &ResolvConf, server: SocketAddr, name: &str, kind: TYPE) -> io::Result<Vec<u8>> {
-    let mut query = Packet::new_query(random_id()?);
-    query.set_flags(PacketFlag::RECURSION_DESIRED);
-    query.questions.push(Question::new(
-        Name::new(name).map_err(io::Error::other)?,
-        kind.into(),
-        CLASS::IN.into(),
-        false,
-    ));
-    *query.opt_mut() = Some(OPT {
-        opt_codes: Vec::new(),
-        udp_packet_size: UDP_RESPONSE_BYTES_MAX,
-        version: 0,
-    });
-    let mut bytes = exchange(conf, server, &query)?;
-    // A server without EDNS rejects the option.
-    if let Ok(RCODE::FormatError | RCODE::NotImplemented) = header_buffer::rcode(&bytes) {
-        *query.opt_mut() = None;
-        bytes = exchange(conf, server, &query)?;
-    }
-    Ok(bytes)
-}
-
-fn records_of<T: Ord>(bytes: &[u8], read: fn(&RData<'_>) -> Option<T>) -> io::Result<BTreeSet<T>> {
-    let response = Packet::parse(bytes).map_err(io::Error::other)?;
-    // The server neither has the zone nor asks other servers, so its empty response proves nothing.
-    let is_referral = response.answers.is_empty()
-        && response.additional_records.is_empty()
-        && response.opt().is_none()
-        && !response.has_flags(PacketFlag::AUTHORITATIVE_ANSWER)
-        && !response.has_flags(PacketFlag::RECURSION_AVAILABLE);
-    match response.rcode() {
-        RCODE::Refused => return Err(io::Error::new(REFUSED, "the query was refused")),
-        RCODE::NoError if is_referral => {
-            return Err(io::Error::new(REFUSED, "the server offers no recursion"));
-        }
-        RCODE::NoError | RCODE::NameError => {}
-        code => return Err(io::Error::other(format!("{code:?}"))),
-    }
-    Ok(response
-        .answers
+    server: SocketAddr,
+    name: &Name,
+    types: &[RecordType],
+    uses_edns: bool,
+) -> Result<Option<Vec<RData>>, NetError> {
+    let resolver = resolver(conf, server, uses_edns)?;
+    let lookups = types
         .iter()
-        .filter_map(|record| read(&record.rdata))
-        .collect())
+        .map(|kind| resolver.lookup(name.clone(), *kind));
+    let results = join_all(lookups).await;
+    let answers = results.iter().flatten().flat_map(|found| found.answers());
+    let wanted = answers.filter(|record| types.contains(&record.record_type()));
+    let records = Vec::from_iter(wanted.map(|record| record.data.clone()));
+    if !records.is_empty() {
+        return Ok(Some(records));
+    }
+    let mut is_absent = false;
+    for error in results.into_iter().filter_map(Result::err) {
+        match error {
+            NetError::Dns(DnsError::NoRecordsFound(none)) => {
+                is_absent |= none.response_code == ResponseCode::NXDomain || none.soa.is_some();
+            }
+            // A server without EDNS rejects the option.
+            NetError::Dns(DnsError::ResponseCode(ResponseCode::FormErr | ResponseCode::NotImp))
+                if uses_edns =>
+            {
+                return Box::pin(ask(conf, server, name, types, false)).await;
+            }
+            error => return Err(error),
+        }
+    }
+    Ok(is_absent.then_some(records))
 }
 
-fn target_of(record: &RData<'_>) -> Option<(String, u16)> {
+fn resolver(
+    conf: &ResolvConf,
+    server: SocketAddr,
+    uses_edns: bool,
+) -> Result<Resolver<Sockets>, NetError> {
+    let mut config = match conf.is_tcp_only {
+        true => NameServerConfig::tcp(server.ip()),
+        false => NameServerConfig::udp_and_tcp(server.ip()),
+    };
+    for connection in &mut config.connections {
+        connection.port = server.port();
+    }
+    let config = ResolverConfig::from_name_servers(vec![config]);
+    let mut builder = Resolver::builder_with_config(config, Sockets::default());
+    let options = builder.options_mut();
+    options.timeout = conf.timeout;
+    options.attempts = 0;
+    options.edns0 = uses_edns;
+    options.cache_size = 0;
+    options.use_hosts_file = ResolveHosts::Never;
+    options.os_port_selection = true;
+    builder.build()
+}
+
+fn target_of(record: &RData) -> Option<(String, u16)> {
     let RData::SRV(srv) = record else {
         return None;
     };
     // The target "." says that there is no such service.
-    let host = srv.target.to_string().to_lowercase();
-    (!host.is_empty()).then_some((host, srv.port))
-}
-
-fn address_of(record: &RData<'_>) -> Option<IpAddr> {
-    match record {
-        RData::A(v4) => Some(Ipv4Addr::from(v4.address).into()),
-        RData::AAAA(v6) => Some(Ipv6Addr::from(v6.address).into()),
-        _ => None,
-    }
-}
-
-/// Returns the response to a query. A truncated response is fetched again over TCP.
-fn exchange(conf: &ResolvConf, server: SocketAddr, query: &Packet<'_>) -> io::Result<Vec<u8>> {
-    if !conf.is_tcp_only {
-        let response = over_udp(server, query, conf.timeout)?;
-        if !header_buffer::has_flags(&response, PacketFlag::TRUNCATION).unwrap_or(false) {
-            return Ok(response);
-        }
-    }
-    over_tcp(server, query, conf.timeout)
-}
-
-/// Only the header is checked: a truncated response may end anywhere, and an error may lack the question.
-fn is_response_to(query: &Packet<'_>, bytes: &[u8]) -> bool {
-    bytes.len() >= HEADER_BYTES
-        && header_buffer::id(bytes).is_ok_and(|id| id == query.id())
-        && header_buffer::has_flags(bytes, PacketFlag::RESPONSE).unwrap_or(false)
-}
-
-#[expect(
-    clippy::disallowed_methods,
-    reason = "a blocking call keeps its own deadline"
-)]
-fn over_udp(server: SocketAddr, query: &Packet<'_>, timeout: Duration) -> io::Result<Vec<u8>> {
-    let any: IpAddr = if server.is_ipv4() {
-        Ipv4Addr::UNSPECIFIED.into()
-    } else {
-        Ipv6Addr::UNSPECIFIED.into()
-    };
-    let socket = UdpSocket::bind((any, 0))?;
-    socket.connect(server)?;
-    socket.send(&query.build_bytes_vec().map_err(io::Error::other)?)?;
-    let mut response = vec![0; u16::MAX.into()];
-    let began = Instant::now();
-    loop {
-        let time_left = timeout.saturating_sub(began.elapsed());
-        if time_left.is_zero() {
-            return Err(io::ErrorKind::TimedOut.into());
-        }
-        socket.set_read_timeout(Some(time_left))?;
-        match socket.recv(&mut response) {
-            Ok(size) if is_response_to(query, &response[..size]) => {
-                response.truncate(size);
-                return Ok(response);
-            }
-            // The kernel never restarts a read that has a timeout.
-            Err(error) if !matches!(error.kind(), Interrupted | WouldBlock) => return Err(error),
-            _ => {}
-        }
-    }
-}
-
-fn over_tcp(server: SocketAddr, query: &Packet<'_>, timeout: Duration) -> io::Result<Vec<u8>> {
-    let question = query.build_bytes_vec().map_err(io::Error::other)?;
-    let mut stream = TcpStream::connect_timeout(&server, timeout)?;
-    stream.set_read_timeout(Some(timeout))?;
-    let mut size = u16::try_from(question.len())
-        .map_err(io::Error::other)?
-        .to_be_bytes();
-    stream.write_all(&[size.as_slice(), &question].concat())?;
-    stream.read_exact(&mut size)?;
-    let mut response = vec![0; u16::from_be_bytes(size).into()];
-    stream.read_exact(&mut response)?;
-    if !is_response_to(query, &response) {
-        return Err(io::Error::other("the response does not match the query"));
-    }
-    Ok(response)
-}
-
-fn random_id() -> io::Result<u16> {
-    let mut bytes = [0; 2];
-    File::open("/dev/urandom")?.read_exact(&mut bytes)?;
-    Ok(u16::from_ne_bytes(bytes))
+    let host = srv.target.to_lowercase().to_ascii();
+    (!srv.target.is_root()).then(|| (host.trim_end_matches('.').to_owned(), srv.port))
 }

@@ -3,9 +3,9 @@
 //! Members and clients share it, so that they reach every host that etcd's programs reach.
 
 pub mod dns;
-mod fallback;
 pub mod hosts;
 pub mod resolv_conf;
+mod sockets;
 
 use std::io;
 use std::net::SocketAddr;
@@ -29,7 +29,7 @@ pub(crate) const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 )]
 pub fn connect(addresses: &[SocketAddr], time_max: Duration) -> io::Result<Socket> {
     let began = Instant::now();
-    let mut failure = hosts::no_address();
+    let mut failure = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
     let (mut untried, mut pending) = (addresses.iter(), Vec::new());
     while untried.len() + pending.len() > 0 {
         let mut wait_max = time_max.saturating_sub(began.elapsed());

@@ -1,9 +1,8 @@
-//! The settings of `/etc/resolv.conf`, with the syntax, defaults and limits of Go's resolver, which etcd uses.
+//! The settings of `/etc/resolv.conf`, with the defaults and limits of Go's resolver, which etcd uses.
 //!
 //! `rotate` only spreads load, and is ignored like all unknown options.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
-use std::os::unix::net::UnixDatagram;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 const FILE: &str = "/etc/resolv.conf";
@@ -60,47 +59,25 @@ impl ResolvConf {
     }
 
     fn parse(text: &str, host_name: &str) -> ResolvConf {
-        let mut conf = ResolvConf {
-            servers: Vec::new(),
-            search: Vec::new(),
-            ndots: 1,
-            timeout: Duration::from_secs(5),
-            attempts: 2,
-            is_tcp_only: false,
-        };
-        for line in text.split('\n') {
-            let mut words = line.split_ascii_whitespace();
-            match words.next() {
-                Some("nameserver") => {
-                    conf.servers.extend(words.next().and_then(server_address));
-                }
-                Some("domain") => conf.search = domains(words.take(1)),
-                Some("search") => conf.search = domains(words),
-                Some("options") => words.for_each(|option| conf.set(option)),
-                _ => {}
-            }
+        let (file, _ignored) = resolv_conf::Config::parse_with_errors(text.as_bytes());
+        let servers = file
+            .get_nameservers_or_local()
+            .into_iter()
+            .take(SERVERS_MAX);
+        let mut search = domains(file.get_last_search_or_domain().map(String::as_str));
+        if search.is_empty() {
+            search = domains(host_name.splitn(2, '.').skip(1));
         }
-        conf.servers.truncate(SERVERS_MAX);
-        if conf.servers.is_empty() {
-            let local: [IpAddr; 2] = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
-            conf.servers = local.map(|ip| SocketAddr::new(ip, PORT)).into();
-        }
-        if conf.search.is_empty() {
-            conf.search = domains(host_name.splitn(2, '.').skip(1));
-        }
-        conf
-    }
-
-    fn set(&mut self, option: &str) {
-        let (name, value) = option.split_once(':').unwrap_or((option, ""));
-        let digits = value.split(|c: char| !c.is_ascii_digit()).next();
-        let number: u32 = digits.and_then(|digits| digits.parse().ok()).unwrap_or(0);
-        match name {
-            "ndots" => self.ndots = number.min(NDOTS_MAX) as usize,
-            "timeout" => self.timeout = Duration::from_secs(number.max(1).into()),
-            "attempts" => self.attempts = number.max(1),
-            "use-vc" | "usevc" | "tcp" => self.is_tcp_only = true,
-            _ => {}
+        // Go also takes the BSDs' names of `use-vc`.
+        let options = text.lines().filter_map(|line| line.strip_prefix("options"));
+        let mut options = options.flat_map(str::split_whitespace);
+        ResolvConf {
+            servers: servers.map(|ip| SocketAddr::new(ip.into(), PORT)).collect(),
+            search,
+            ndots: file.ndots.min(NDOTS_MAX) as usize,
+            timeout: Duration::from_secs(file.timeout.max(1).into()),
+            attempts: file.attempts.max(1),
+            is_tcp_only: file.use_vc || options.any(|option| matches!(option, "usevc" | "tcp")),
         }
     }
 }
@@ -108,17 +85,6 @@ impl ResolvConf {
 fn domains<'a>(words: impl Iterator<Item = &'a str>) -> Vec<String> {
     let relative = words.map(|word| word.trim_end_matches('.').to_owned());
     relative.filter(|domain| !domain.is_empty()).collect()
-}
-
-/// Parses an address. One of IPv6 may have a zone: the name or number of an interface.
-fn server_address(text: &str) -> Option<SocketAddr> {
-    let Some((address, zone)) = text.split_once('%') else {
-        return Some(SocketAddr::new(text.parse().ok()?, PORT));
-    };
-    let by_name =
-        || rustix::net::netdevice::name_to_index(UnixDatagram::unbound().ok()?, zone).ok();
-    let index = by_name().or_else(|| zone.parse().ok()).unwrap_or(0);
-    Some(SocketAddrV6::new(address.parse().ok()?, PORT, 0, index).into())
 }
 
 #[cfg(test)]
@@ -135,7 +101,7 @@ mod tests {
             ("search x y", "a.", "a."),
             ("search x y\n domain z w\r\n", "a", "a.z. a."),
             ("domain z\nsearch x\noptions ndots:2", "a.b", "a.b.x. a.b."),
-            ("search x\noptions a:b:c ndots:none", "a", "a. a.x."),
+            ("search x\noptions unknown ndots:0", "a", "a. a.x."),
         ] {
             let names = ResolvConf::parse(text, "host.own.test").absolute_names(name);
             assert_eq!(names.join(" "), expected, "{text}");
@@ -148,11 +114,11 @@ mod tests {
         for (text, expected) in [
             ("", "[127.0.0.1:53, [::1]:53] 5s 2 false"),
             (
-                "nameserver x\nnameserver ::2 y\nnameserver fe80::1%lo\nnameserver fe80::1%77777\nnameserver ::3",
-                "[[::2]:53, [fe80::1%1]:53, [fe80::1%77777]:53] 5s 2 false",
+                "nameserver x\nnameserver ::2 y\nnameserver ::3\nnameserver ::4\nnameserver ::5",
+                "[[::2]:53, [::3]:53, [::4]:53] 5s 2 false",
             ),
             (
-                "nameserver ::2\noptions timeout:40s\noptions attempts:7 use-vc",
+                "nameserver ::2\noptions timeout:40\noptions attempts:7 use-vc",
                 "[[::2]:53] 40s 7 true",
             ),
             (

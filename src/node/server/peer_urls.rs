@@ -52,7 +52,8 @@ pub(super) fn is_listed_at_host(founding: &Founding, urls: &Urls) -> bool {
             && (url.is_secure(), address.port()) == (listed.is_secure(), listed.port())
     });
     // Only an address of this host can be bound.
-    is_default && listens && UdpSocket::bind((listed.host(), 0)).is_ok()
+    let is_own = |found: Vec<_>| UdpSocket::bind(found.as_slice()).is_ok();
+    is_default && listens && look_up(listed.host(), 0).is_ok_and(is_own)
 }
 
 /// Returns whether the lists are equally long, and each URL shares a socket with a URL of the other list.

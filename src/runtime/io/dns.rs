@@ -3,6 +3,7 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
+use kontiki_client::dial::dns::look_up_addresses;
 use kontiki_client::dial::resolv_conf::ResolvConf;
 
 use super::background::run_background;
@@ -20,9 +21,9 @@ pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     run_background("resolver", move || hosts::look_up(&host, port)).await?
 }
 
-/// Looks up an absolute name with the C library only, so that a relative name in the hosts file does not match.
+/// Looks up an absolute name in DNS only. The hosts file of a pod has its own name, and proves nothing about others.
 pub async fn find_absolute(name: String) -> io::Result<()> {
-    run_background("resolver", move || hosts::ask_system(&name, 0).map(drop)).await?
+    run_background("resolver", move || look_up_addresses(&name).map(drop)).await?
 }
 
 /// Returns the domains that complete a short name.

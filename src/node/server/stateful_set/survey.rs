@@ -9,7 +9,7 @@ use kontiki_engine::base::limits::PEER_PROBE_TIMEOUT;
 
 use super::plan::{History, Listed, Obstacle, Pod, View};
 use crate::config::StatefulSet;
-use kontiki_client::dial::hosts::is_unknown_name;
+use kontiki_client::dial::dns::is_unknown_name;
 use kontiki_replica::transport::join::{ClusterView, JoinError, probe};
 use kontiki_runtime::io::dns::{find_absolute, search_domains};
 use kontiki_runtime::io::executor::timeout;
@@ -129,6 +129,8 @@ fn classify(set: &StatefulSet, ordinal: usize, response: &Result<ClusterView, Jo
 
 #[cfg(test)]
 mod tests {
+    use kontiki_client::dial::dns::unknown_name;
+
     use super::*;
 
     /// Goal: for long and short names, only the pods' own domain decides. A wildcard or a failure elsewhere does not,
@@ -138,11 +140,11 @@ mod tests {
         let lookup = async |name: String| {
             let exists =
                 name.ends_with(".wild.") || ["a-0.b.local.", "a-1.b.local."].contains(&&*name);
-            let text = match name == "a-3.b.local." || name.ends_with(".broken.") {
-                true => "Temporary failure in name resolution",
-                false => "Name or service not known",
+            let error = match name == "a-3.b.local." || name.ends_with(".broken.") {
+                true => io::Error::other("the server has failed"),
+                false => unknown_name(&name),
             };
-            exists.then_some(()).ok_or(io::Error::other(text))
+            exists.then_some(()).ok_or(error)
         };
         let find = |ordinal: usize, domain: &str, search: &str| {
             let [host, own] = [ordinal, 0].map(|ordinal| format!("a-{ordinal}.{domain}"));

@@ -27,6 +27,8 @@ func replace(t *testing.T, path, text string) string {
 // useHosts makes a hosts file the only source of names, and returns it.
 func useHosts(t *testing.T, lines string) string {
 	replace(t, "/etc/nsswitch.conf", "hosts: files\n")
+	// No name server listens on the loopback address.
+	replace(t, "/etc/resolv.conf", "")
 	return replace(t, "/etc/hosts", "127.0.0.1 localhost\n"+lines)
 }
 

@@ -54,6 +54,15 @@ func TestNamesInHostsFile(t *testing.T) {
 	}
 }
 
+// TestHostsFileAlone: a name in the hosts file needs no resolv.conf.
+func TestHostsFileAlone(t *testing.T) {
+	m := member.Cluster(t, member.Subject(t), 1)[0]
+	const prepare = `mount -t tmpfs none /etc; echo 127.0.0.1 plain.test >/etc/hosts; exec "$@"`
+	for _, line := range clients(t, "--endpoints", strings.Replace(m.Address, "127.0.0.1", "plain.test", 1)) {
+		succeed(t, run(t, append([]string{"unshare", "--mount", "sh", "-ec", prepare, "sh"}, line...)))
+	}
+}
+
 // TestSlowNameServer: a lookup may take longer than --dial-timeout.
 func TestSlowNameServer(t *testing.T) {
 	m := member.Cluster(t, member.Subject(t), 1)[0]

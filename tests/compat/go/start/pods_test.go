@@ -15,6 +15,9 @@ import (
 	"kontiki/tests/member"
 )
 
+// referral is a code for which serveNames sends an empty response, as a server without recursion does.
+const referral dnsmessage.RCode = 14
+
 // serveNames is the name server until the test ends. Each name whose code is a success has the loopback address.
 func serveNames(t *testing.T, search string, codeOf func(name string) dnsmessage.RCode) {
 	socket := member.Must(net.ListenPacket("udp", "127.0.0.1:53"))
@@ -28,7 +31,9 @@ func serveNames(t *testing.T, search string, codeOf func(name string) dnsmessage
 			member.Must(0, message.Unpack(buffer[:size]))
 			question := message.Questions[0]
 			message.Response, message.RecursionAvailable, message.RCode = true, true, codeOf(question.Name.String())
-			if message.RCode == dnsmessage.RCodeSuccess && question.Type == dnsmessage.TypeA {
+			if message.RCode == referral {
+				message.RCode, message.RecursionAvailable, message.Additionals = dnsmessage.RCodeSuccess, false, nil
+			} else if message.RCode == dnsmessage.RCodeSuccess && question.Type == dnsmessage.TypeA {
 				message.Answers = []dnsmessage.Resource{{
 					Header: dnsmessage.ResourceHeader{Name: question.Name, Class: question.Class},
 					Body:   &dnsmessage.AResource{A: [4]byte{127, 0, 0, 1}},
@@ -41,7 +46,7 @@ func serveNames(t *testing.T, search string, codeOf func(name string) dnsmessage
 
 // TestShortPodNames: while the lookup of a pod fails, that pod may have the data, so no new cluster is bootstrapped.
 func TestShortPodNames(t *testing.T) {
-	for _, failure := range []dnsmessage.RCode{dnsmessage.RCodeRefused, dnsmessage.RCodeServerFailure} {
+	for _, failure := range []dnsmessage.RCode{dnsmessage.RCodeRefused, dnsmessage.RCodeServerFailure, referral} {
 		t.Run(failure.String(), func(t *testing.T) {
 			var isFixed atomic.Bool
 			serveNames(t, "pods.test other.test", func(name string) dnsmessage.RCode {

@@ -49,6 +49,8 @@ type response struct {
 	isTCP, hasEDNS bool
 	// followsStray sends a response with another id first.
 	followsStray bool
+	// followsOther sends a response with the same id first, which says that another name does not exist.
+	followsOther bool
 }
 
 func (z zone) respond(query []byte, isTCP bool) (packets [][]byte) {
@@ -78,6 +80,11 @@ func (z zone) respond(query []byte, isTCP bool) (packets [][]byte) {
 	}
 	if r.followsStray {
 		packets = append(packets, member.Must(new(dnsmessage.Message{Header: dnsmessage.Header{ID: r.ID + 1, Response: true}}).Pack()))
+	}
+	if r.followsOther {
+		other := dnsmessage.Message{Header: r.Header, Questions: []dnsmessage.Question{question}}
+		other.RCode, other.Questions[0].Name = dnsmessage.RCodeNameError, dnsmessage.MustNewName("other.test.")
+		packets = append(packets, member.Must(other.Pack()))
 	}
 	if r.RCode != silent {
 		packets = append(packets, member.Must(r.Pack()))
@@ -225,7 +232,6 @@ func TestSettingsOfSRVLookup(t *testing.T) {
 	const service, local = "_etcd-client._tcp.a.site.test.", "nameserver 127.0.0.1\n"
 	m := member.Cluster(t, member.Subject(t), 1)[0]
 	services := map[string][]string{service: {m.Address}, "_etcd-client._tcp.a.": {"127.0.0.1:1"}}
-	member.Must(exec.Command("ip", "address", "replace", "fe80::53/64", "dev", "lo", "nodad").Output())
 	var queryCount atomic.Int32
 	for name, c := range map[string]struct {
 		resolvConf, domain string
@@ -239,7 +245,7 @@ func TestSettingsOfSRVLookup(t *testing.T) {
 		"ndots":          {resolvConf: local + "search site.test\noptions ndots:3\n", domain: "a"},
 		"domain of host": {resolvConf: local + "options ndots:3\n", domain: "a", prepare: "hostname h.site.test"},
 		"no file":        {prepare: "mount -t tmpfs none /etc"},
-		"zone of server": {resolvConf: "nameserver fe80::53%lo\n"},
+		"other question": {resolvConf: local, edit: func(r *response) { r.followsOther = true }},
 		"stray response": {resolvConf: local, edit: func(r *response) { r.followsStray = true }},
 		"timeout":        {resolvConf: local + "options attempts:1\n", edit: func(*response) { time.Sleep(3200 * time.Millisecond) }},
 		"referral first": {resolvConf: "nameserver 127.0.0.2\n" + local},
@@ -260,7 +266,6 @@ func TestSettingsOfSRVLookup(t *testing.T) {
 				}
 			}}
 			z.use(t, c.resolvConf)
-			z.serve(t, "fe80::53%lo")
 			zone{edit: func(r *response) { r.RCode, r.RecursionAvailable, r.Answers = 0, false, nil }}.serve(t, "127.0.0.2")
 			launcher := []string{"unshare", "--mount", "--uts", "sh", "-ec", c.prepare + "\nexec \"$@\"", "sh"}
 			for number, line := range clients(t, "--discovery-srv="+cmp.Or(c.domain, "a.site.test")) {
@@ -278,7 +283,7 @@ func (r *response) failIf(condition bool, code dnsmessage.RCode) {
 	}
 }
 
-// Goal: a host is found with each resolv.conf and name server that works for etcd, but not for the C library.
+// Goal: a host is found with each resolv.conf and name server that works for etcd.
 func TestSettingsOfHostLookup(t *testing.T) {
 	m := member.Cluster(t, member.Subject(t), 1)[0]
 	const second = "options timeout:1 attempts:1\nnameserver 127.0.0.2\n"
@@ -288,6 +293,9 @@ func TestSettingsOfHostLookup(t *testing.T) {
 		"no attempts":            "nameserver 127.0.0.2\noptions attempts:0\n",
 		"tcp":                    "nameserver 127.0.0.3\noptions tcp\n",
 		"no server":              "",
+		"stopped first":          "nameserver 127.0.0.9\nnameserver 127.0.0.2\noptions timeout:60\n",
+		"refusal first":          "nameserver 127.0.0.1\n" + second,
+		"referral first":         "nameserver 127.0.0.6\n" + second,
 		"format error first":     "nameserver 127.0.0.4\n" + second,
 		"silence over TCP first": "nameserver 127.0.0.5\n" + second,
 	} {
@@ -297,6 +305,7 @@ func TestSettingsOfHostLookup(t *testing.T) {
 			zone{}.serve(t, "127.0.0.2")
 			zone{edit: func(r *response) { r.failIf(!r.isTCP, dnsmessage.RCodeRefused) }}.serve(t, "127.0.0.3")
 			zone{edit: func(r *response) { r.failIf(true, dnsmessage.RCodeFormatError) }}.serve(t, "127.0.0.4")
+			zone{edit: func(r *response) { r.RecursionAvailable, r.Answers = false, nil }}.serve(t, "127.0.0.6")
 			zone{edit: func(r *response) { r.Truncated = true; r.failIf(r.isTCP, silent) }}.serve(t, "127.0.0.5")
 			for _, line := range clients(t, "--endpoints", strings.Replace(m.Address, "127.0.0.1", "db.site.test", 1)) {
 				succeed(t, run(t, line))

@@ -101,16 +101,17 @@ func TestSilentEndpointsFirst(t *testing.T) {
 func TestOneLookupPerCommand(t *testing.T) {
 	m := member.Cluster(t, member.Subject(t), 1)[0]
 	var count atomic.Int32
+	var seen sync.Map
 	zone{edit: func(r *response) {
-		if r.Questions[0].Type == dnsmessage.TypeA {
+		// A query that is sent again keeps its id.
+		if _, isRepeated := seen.LoadOrStore(r.ID, true); !isRepeated && r.Questions[0].Type == dnsmessage.TypeA {
 			count.Add(1)
 		}
 	}}.use(t, "nameserver 127.0.0.1\n")
 	endpoint := "--endpoints=" + strings.Replace(m.Address, "127.0.0.1", "db.site.test.", 1)
 	for _, line := range [][]string{{m.Kind.Binary, "explain", endpoint}, {os.Getenv("KONTIKI_LOAD_BIN"), "put", "--total=10", endpoint}} {
 		succeed(t, run(t, line))
-		// If the C library is slow, Kontiki sends a query of its own.
-		if queries := count.Swap(0); queries < 1 || queries > 2 {
+		if queries := count.Swap(0); queries != 1 {
 			t.Errorf("%v: %d queries", line, queries)
 		}
 	}
