@@ -11,6 +11,7 @@ pub mod dial;
 pub mod duration;
 pub mod flags;
 pub mod metrics;
+pub mod mounts;
 pub mod permission;
 pub mod tls;
 

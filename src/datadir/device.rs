@@ -9,6 +9,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::time::Duration;
 
+use kontiki_client::mounts;
 use kontiki_engine::base::limits::PAGE_SIZE_BYTES;
 
 use kontiki_client::clock::Clock;
@@ -119,19 +120,9 @@ fn attribute(queue: &Path, name: &str) -> Option<String> {
 
 /// The type of the file system with this device number, from this process's mounts.
 fn file_system(number: &str) -> Option<String> {
-    // The path of any mount may have bytes that are not UTF-8.
-    let mounts = std::fs::read("/proc/self/mountinfo").ok()?;
-    let mounts = String::from_utf8_lossy(&mounts);
-    parse_mounts(&mounts, number)
-}
-
-/// Per line: id, parent, major:minor, root, mount point, options, optional fields, "-", type, and more.
-fn parse_mounts(mounts: &str, number: &str) -> Option<String> {
-    let line = mounts
-        .lines()
-        .find(|line| line.split(' ').nth(2) == Some(number))?;
-    let (_, after) = line.split_once(" - ")?;
-    Some(after.split(' ').next()?.to_owned())
+    let table = mounts::read().ok()?;
+    let mount = mounts::parse(&table).find(|mount| mount.device == number)?;
+    Some(mount.kind.to_owned())
 }
 
 /// Median time of a synced write of one page to a file in `directory`.
@@ -166,17 +157,6 @@ fn probe_in(path: &Path) -> io::Result<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    /// Goal: the mount table is read by device number, optional fields or not.
-    #[test]
-    fn mount_table() {
-        let mounts = "22 1 254:0 / / rw - ext4 /dev/root rw\n\
-                      30 22 0:25 / /dev/shm rw,nosuid shared:3 - tmpfs tmpfs rw\n";
-        assert_eq!(parse_mounts(mounts, "254:0").as_deref(), Some("ext4"));
-        assert_eq!(parse_mounts(mounts, "0:25").as_deref(), Some("tmpfs"));
-        assert_eq!(parse_mounts(mounts, "8:1"), None);
-        assert_eq!(parse_mounts("nonsense\n\n", "8:1"), None);
-    }
 
     /// Goal: a real directory gives a line and keeps no probe file; a missing one gives "unknown", not an error.
     #[test]

@@ -1,6 +1,8 @@
 //! Checks of the file system of the data directory, and of the disks below it.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
+
+use kontiki_client::mounts::{self, Mount};
 
 use super::finding::Finding;
 use super::machine::Machine;
@@ -15,11 +17,9 @@ const DEVICE_DEPTH_MAX: usize = 8;
 const UNSAFE_OPTIONS: [&str; 4] = ["nobarrier", "barrier=0", "volatile", "fsync=volatile"];
 
 pub(super) fn check(machine: &Machine, directory: &Path) -> Vec<Finding> {
-    let table = machine.read("/proc/self/mountinfo").unwrap_or_default();
+    let table = machine.read(mounts::FILE).unwrap_or_default();
     // Of several mounts at one point, the last is visible.
-    let mount = table
-        .lines()
-        .filter_map(Mount::parse)
+    let mount = mounts::parse(&table)
         .filter(|mount| directory.starts_with(&mount.point))
         .max_by_key(|mount| mount.point.components().count());
     let Some(mount) = mount else {
@@ -45,31 +45,6 @@ pub(super) fn space(free_bytes: u64) -> Finding {
     Finding::good("free space", format!("{} MiB", free_bytes >> 20))
         .warn_if(free_bytes < FREE_BYTES_ADVISED, &remedy)
         .fail_if(free_bytes < FREE_BYTES_MIN, &remedy)
-}
-
-struct Mount<'a> {
-    /// Major and minor number.
-    device: &'a str,
-    point: PathBuf,
-    kind: &'a str,
-    options: Vec<&'a str>,
-}
-
-impl Mount<'_> {
-    /// Parses a line such as `30 1 259:1 / /var rw,noatime shared:1 - ext4 /dev/nvme0n1p1 rw,discard`.
-    fn parse(line: &str) -> Option<Mount<'_>> {
-        let words: Vec<&str> = line.split(' ').collect();
-        let [_, _, device, _, point, options, .., "-", kind, _, more] = words[..] else {
-            return None;
-        };
-        let more = more.split(',').filter(|option| *option != "rw");
-        Some(Mount {
-            device,
-            point: point.replace("\\040", " ").into(),
-            kind,
-            options: options.split(',').chain(more).collect(),
-        })
-    }
 }
 
 fn file_system(mount: &Mount<'_>) -> Finding {

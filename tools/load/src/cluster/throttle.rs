@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use kontiki_client::mounts;
 use thiserror::Error;
 
 use super::{ClusterError, system};
@@ -206,13 +207,13 @@ fn remove_left(home: &Path) {
 /// Returns the control group of a process.
 fn group_of(pid: u32) -> io::Result<PathBuf> {
     let groups = fs::read_to_string(format!("/proc/{pid}/cgroup"))?;
-    let mounts = fs::read_to_string("/proc/self/mountinfo")?;
-    place(&groups, &mounts).ok_or_else(|| io::Error::other("the blkio controller is not mounted"))
+    place(&groups, &mounts::read()?)
+        .ok_or_else(|| io::Error::other("the blkio controller is not mounted"))
 }
 
 /// Returns the directory of a process's group, from its `cgroup` file and the mounts. In a container the mount may show
 /// only a part of all groups.
-fn place(groups: &str, mounts: &str) -> Option<PathBuf> {
+fn place(groups: &str, table: &str) -> Option<PathBuf> {
     let path = groups.lines().find_map(|line| {
         let mut parts = line.splitn(3, ':').skip(1);
         let (controllers, path) = (parts.next()?, parts.next()?);
@@ -221,12 +222,8 @@ fn place(groups: &str, mounts: &str) -> Option<PathBuf> {
             .any(|name| name == "blkio")
             .then_some(path)
     })?;
-    let root = mounts.lines().rev().find_map(|line| {
-        let mut fields = line.split(' ').skip(3);
-        let (root, mounted) = (fields.next()?, fields.next()?);
-        (mounted == MOUNTED).then_some(root)
-    })?;
-    let below = Path::new(path).strip_prefix(root).ok()?;
+    let mount = mounts::parse(table).rfind(|mount| mount.point == Path::new(MOUNTED))?;
+    let below = Path::new(path).strip_prefix(mount.root).ok()?;
     Some(Path::new(MOUNTED).join(below))
 }
 
