@@ -6,7 +6,7 @@ use kontiki_engine::base::LeaseId;
 use kontiki_engine::keyspace::leases::{Grant, StoredLease};
 use kontiki_engine::keyspace::revision::Revision;
 use kontiki_engine::keyspace::state::StateVersion;
-use prost::encoding::encoded_len_varint;
+use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
 use smallvec::SmallVec;
 
 /// Bytes of a revision: the main revision, an underscore and the sub revision. Numbers are big-endian.
@@ -213,26 +213,6 @@ pub(crate) enum Field<'a> {
     Fixed,
 }
 
-fn put_varint(mut number: u64, into: &mut Vec<u8>) {
-    while number >= 0x80 {
-        into.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    into.push(number as u8);
-}
-
-fn take_varint(rest: &mut &[u8]) -> Option<u64> {
-    let mut number = 0;
-    for shift in (0..u64::BITS).step_by(7) {
-        let byte = *rest.split_off_first()?;
-        number |= u64::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            return Some(number);
-        }
-    }
-    None
-}
-
 fn number_bytes(number: i64) -> usize {
     match number {
         0 => 0,
@@ -249,27 +229,27 @@ fn text_bytes(text: &[u8]) -> usize {
 
 pub(crate) fn put_number(field: u64, number: i64, into: &mut Vec<u8>) {
     if number != 0 {
-        put_varint(field << 3 | WIRE_NUMBER, into);
-        put_varint(number.cast_unsigned(), into);
+        encode_varint(field << 3 | WIRE_NUMBER, into);
+        encode_varint(number.cast_unsigned(), into);
     }
 }
 
 pub(crate) fn put_text(field: u64, text: &[u8], into: &mut Vec<u8>) {
     if !text.is_empty() {
-        put_varint(field << 3 | WIRE_TEXT, into);
-        put_varint(text.len() as u64, into);
+        encode_varint(field << 3 | WIRE_TEXT, into);
+        encode_varint(text.len() as u64, into);
         into.extend_from_slice(text);
     }
 }
 
 pub(crate) fn next_field<'a>(rest: &mut &'a [u8]) -> Option<(u64, Field<'a>)> {
-    let tag = take_varint(rest)?;
+    let tag = decode_varint(rest).ok()?;
     let field = match tag & 7 {
-        WIRE_NUMBER => Field::Number(take_varint(rest)?.cast_signed()),
+        WIRE_NUMBER => Field::Number(decode_varint(rest).ok()?.cast_signed()),
         WIRE_EIGHT_BYTES => rest.split_off(..8).map(|_| Field::Fixed)?,
         WIRE_FOUR_BYTES => rest.split_off(..4).map(|_| Field::Fixed)?,
         WIRE_TEXT => {
-            let length = usize::try_from(take_varint(rest)?).ok()?;
+            let length = usize::try_from(decode_varint(rest).ok()?).ok()?;
             Field::Text(rest.split_off(..length)?)
         }
         _ => return None,
