@@ -1,7 +1,6 @@
 //! Randomness from the kernel, for identities and seeds.
 
-use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 
 /// Returns eight random bytes from the kernel.
 ///
@@ -18,6 +17,6 @@ pub fn random_u128() -> io::Result<u128> {
 
 fn random_bytes<const N: usize>() -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
-    File::open("/dev/urandom")?.read_exact(&mut bytes)?;
+    getrandom::fill(&mut bytes).map_err(|error| io::Error::other(error.to_string()))?;
     Ok(bytes)
 }
