@@ -13,6 +13,8 @@ use crate::{CallError, Client, ClientError, addresses, time_left};
 
 /// Largest page, such as `/metrics`.
 const PAGE_BYTES_MAX: u64 = 16 << 20;
+/// Fields in the head of a response, with those that proxies add.
+const HEAD_FIELDS_MAX: usize = 128;
 
 impl Client {
     /// Fetches a page such as `/readyz`. Returns its status and its body.
@@ -79,12 +81,40 @@ impl Client {
             Ok(())
         };
         receive().inspect_err(|_| addresses::forget(url))?;
-        let response = String::from_utf8_lossy(&response);
-        let (head, body) = response.split_once("\r\n\r\n").ok_or(ClientError::Closed)?;
-        let status = head
-            .split(' ')
-            .nth(1)
-            .and_then(|status| status.parse().ok());
-        Ok((status.ok_or(ClientError::Nonsense)?, body.to_owned()))
+        parse(&response)
+    }
+}
+
+/// Returns the status and the body of a response.
+fn parse(response: &[u8]) -> Result<(StatusCode, String), ClientError> {
+    let mut fields = [httparse::EMPTY_HEADER; HEAD_FIELDS_MAX];
+    let mut head = httparse::Response::new(&mut fields);
+    let body = match head.parse(response).map_err(|_| ClientError::Nonsense)? {
+        httparse::Status::Complete(size) => String::from_utf8_lossy(&response[size..]),
+        httparse::Status::Partial => return Err(ClientError::Closed),
+    };
+    let status = head.code.and_then(|code| code.try_into().ok());
+    Ok((status.ok_or(ClientError::Nonsense)?, body.into_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: a head that ends early is told from a response that is not HTTP.
+    #[test]
+    fn responses() {
+        for (response, expected) in [
+            (
+                "HTTP/1.0 503 No\r\nA: b\r\n\r\nc\r\n\r\n",
+                r#"Ok((503, "c\r\n\r\n"))"#,
+            ),
+            ("HTTP/1.1 200\r\n\r\n", r#"Ok((200, ""))"#),
+            ("", "Err(Closed)"),
+            ("HTTP/1.0 200 OK\r\nA: b\r\n", "Err(Closed)"),
+            ("SMTP 200 OK\r\n\r\n", "Err(Nonsense)"),
+        ] {
+            assert_eq!(format!("{:?}", parse(response.as_bytes())), expected);
+        }
     }
 }
