@@ -3,7 +3,7 @@
 //! The lock keeps a second process away. Runs once, before the cores start, and may block. Must never change the
 //! files of another store.
 
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -117,9 +117,8 @@ impl DataDirectory {
 
     /// Opens and locks the directory of `--wal-dir`, if there is one. From then on, all logs are there.
     pub fn with_wal_dir(mut self, path: Option<&Path>) -> Result<DataDirectory, DirectoryError> {
-        let file_id = |path: &Path| path.metadata().ok().map(|found| (found.dev(), found.ino()));
         if let Some(path) = path
-            && file_id(path).is_some_and(|id| Some(id) == file_id(&self.path))
+            && self.path.metadata().is_ok_and(|own| leads_to(path, &own))
         {
             let path = path.to_owned();
             return Err(DirectoryError::WalDirIsDataDir { path });
@@ -383,6 +382,19 @@ fn explain_in(
             source,
         },
     }
+}
+
+/// Returns whether both describe one file, by its device and inode.
+#[must_use]
+pub fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
+    (one.dev(), one.ino()) == (other.dev(), other.ino())
+}
+
+/// Returns whether `path` is a name of `file` now.
+#[must_use]
+pub fn leads_to(path: &Path, file: &Metadata) -> bool {
+    path.metadata()
+        .is_ok_and(|found| is_same_file(&found, file))
 }
 
 #[cfg(test)]

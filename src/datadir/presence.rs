@@ -19,7 +19,7 @@ use kontiki_engine::base::ShardId;
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 
 use super::checkpoint::checkpoints_in;
-use super::directory::{DataDirectory, DirectoryError, failed};
+use super::directory::{DataDirectory, DirectoryError, failed, leads_to};
 use super::identity;
 use kontiki_client::clock::pause;
 use kontiki_runtime::io::background::spawn_background;
@@ -191,10 +191,7 @@ impl Watched {
         let Ok(own) = self.handle.metadata() else {
             return Some(Absence::Inaccessible);
         };
-        let is_at = |path: &Path| {
-            fs::metadata(path)
-                .is_ok_and(|found| (found.dev(), found.ino()) == (own.dev(), own.ino()))
-        };
+        let is_at = |path: &Path| leads_to(path, &own);
         if is_at(&self.path) {
             self.is_emptied().then_some(Absence::Deleted)
         } else if own.nlink() == 0 {

@@ -16,6 +16,7 @@ use rustix::fs::{FlockOperation, flock};
 
 use super::load::checkpoints_in;
 use crate::bulk;
+use crate::directory::leads_to;
 
 /// Alignment of direct reads and writes.
 pub(super) const PAGE_BYTES: usize = 4_096;
@@ -88,9 +89,8 @@ pub fn open_shared(directory: &Path, index: Index) -> io::Result<Option<File>> {
             opened => opened?,
         };
         let is_locked = flock(&file, FlockOperation::NonBlockingLockShared).is_ok();
-        let inode = file.metadata()?.ino();
         // Without the lock, or under another name by now, it may be overwritten.
-        if is_locked && path.metadata().is_ok_and(|now| now.ino() == inode) {
+        if is_locked && leads_to(&path, &file.metadata()?) {
             return Ok(Some(file));
         }
     }

@@ -15,6 +15,7 @@ use jiff::tz::Offset;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::config::LogRotation;
+use kontiki_datadir::directory::leads_to;
 
 const TIME_FORMAT: &str = "%Y-%m-%dT%H-%M-%S%.3f";
 
@@ -79,9 +80,8 @@ impl RotatingFile {
     /// Opens the path again if it no longer leads to the open file. Returns whether it did.
     pub(super) fn follow_path(&mut self) -> io::Result<bool> {
         let open = self.file.metadata()?;
-        let is_same = |found: fs::Metadata| (found.dev(), found.ino()) == (open.dev(), open.ino());
         // Opening a pipe again would block without a reader.
-        if !open.is_file() || self.path.metadata().is_ok_and(is_same) {
+        if !open.is_file() || leads_to(&self.path, &open) {
             return Ok(false);
         }
         self.file = append_with(self.mode, &self.path)?;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kontiki_client::{Retry, now};
-use kontiki_datadir::directory::{DirectoryError, lock_file, rename_durably};
+use kontiki_datadir::directory::{DirectoryError, is_same_file, lock_file, rename_durably};
 use kontiki_datadir::private;
 use kontiki_engine::base::checksum::Crc32c;
 use kontiki_runtime::io::random::random_u64;
@@ -270,10 +270,9 @@ fn lock_directory(directory: &Path) -> Result<File> {
 
 /// Locks the directory again if its file was removed. Must not create an archive beneath a missing mount.
 fn renew_lock(directory: &Path, device: u64, lock: &mut Option<File>) -> Result<()> {
-    let id = |found: fs::Metadata| (found.dev(), found.ino());
-    let held = lock.as_ref().and_then(|lock| lock.metadata().map(id).ok());
-    match directory.join(CLAIM).metadata().map(id) {
-        Ok(found) if Some(found) == held => return Ok(()),
+    let held = lock.as_ref().and_then(|lock| lock.metadata().ok());
+    match directory.join(CLAIM).metadata() {
+        Ok(found) if held.is_some_and(|held| is_same_file(&found, &held)) => return Ok(()),
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             return Err(file_error(directory)(error));
         }
