@@ -4,14 +4,14 @@
 //! Runs on background threads, periodically and after each deletion in these directories. Deleted files must never end
 //! the process, whose memory may hold the last copy of the data.
 
-use std::cell::Cell;
+use std::cmp::Reverse;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use kontiki_client::advice::absence::{Absence, METRIC};
@@ -28,7 +28,9 @@ use kontiki_runtime::io::meters::gauges;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Directories of this process's member, once they are watched.
-static WATCHED: Mutex<Presence> = Mutex::new(Presence(Vec::new()));
+static WATCHED: OnceLock<Presence> = OnceLock::new();
+/// Held during a check, so that an older result never replaces a newer one.
+static CHECKING: Mutex<()> = Mutex::new(());
 static IS_DELETED: AtomicBool = AtomicBool::new(false);
 
 /// Returns whether the last check has found deleted files. Does not block.
@@ -43,46 +45,51 @@ pub fn check_deleted() -> bool {
     is_deleted()
 }
 
-/// Watches the segment that takes the commits of its log from now on.
+/// Watches the segment that takes the commits of its log from now on. Does not wait for a check in progress.
 pub(super) fn watch_segment(path: &Path, file: &File) {
-    watched().watch_segment(path, file);
+    if let Some(presence) = WATCHED.get() {
+        presence.watch_segment(path, file);
+    }
 }
 
-fn watched() -> MutexGuard<'static, Presence> {
-    WATCHED.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Returns the worst absence, with its first directory.
-fn check() -> Option<(Absence, PathBuf)> {
-    let presence = watched();
-    let worst = presence.worst();
+fn check() -> Option<(Absence, &'static Path)> {
+    let _checking = lock(&CHECKING);
+    let worst = WATCHED.get()?.worst();
     IS_DELETED.store(
         matches!(worst, Some((Absence::Deleted, _))),
         Ordering::Relaxed,
     );
-    worst.map(|(absence, path)| (absence, path.to_owned()))
+    worst
 }
 
 /// Open handles of the data directory, and of the log and the checkpoints of each shard.
-pub struct Presence(Vec<Watched>);
+pub struct Presence {
+    data: Watched,
+    shards: Vec<WatchedShard>,
+}
 
 impl Presence {
     pub fn open(
         directory: &DataDirectory,
         shards: impl Iterator<Item = ShardId>,
     ) -> Result<Presence, DirectoryError> {
-        let mut all = vec![Watched::open(directory.path().into(), Content::Identity)?];
-        for shard in shards {
-            all.push(Watched::open(
-                directory.log_path(shard),
-                Content::Log(None),
-            )?);
-            all.push(Watched::open(
-                directory.checkpoint_path(shard),
-                Content::Any,
-            )?);
-        }
-        Ok(Presence(all))
+        let open = |shard| {
+            Ok(WatchedShard {
+                log: Watched::open(directory.log_path(shard))?,
+                checkpoints: Watched::open(directory.checkpoint_path(shard))?,
+                segment: Mutex::default(),
+                had_checkpoint: AtomicBool::new(false),
+            })
+        };
+        Ok(Presence {
+            data: Watched::open(directory.path().into())?,
+            shards: shards.map(open).collect::<Result<_, DirectoryError>>()?,
+        })
     }
 
     /// Starts the thread that reports each change in the log and in [`METRIC`].
@@ -94,7 +101,7 @@ impl Presence {
         let mut reported = None;
         // A user may have no inotify instance left.
         let deletions = self.deletions().ok();
-        *watched() = self;
+        assert!(WATCHED.set(self).is_ok(), "a process has one member");
         if let Some(deletions) = deletions {
             spawn_background("deletions", move || check_after(&deletions))?;
         }
@@ -102,7 +109,7 @@ impl Presence {
             loop {
                 pause(CHECK_INTERVAL);
                 let worst = check();
-                let found = worst.as_ref().map(|(absence, _)| *absence);
+                let found = worst.map(|(absence, _)| absence);
                 match worst {
                     _ if found == reported => continue,
                     Some((absence, path)) => tracing::error!(
@@ -122,15 +129,14 @@ impl Presence {
         spawn_background("presence", report).map(drop)
     }
 
-    fn watch_segment(&mut self, path: &Path, file: &File) {
-        let mut all = self.0.iter_mut();
-        let log = all.find(|log| path.parent() == Some(&log.path));
-        if let Some((log, checkpoints)) = log.zip(all.next()) {
-            log.content = Content::Log(file.try_clone().ok());
-            if matches!(checkpoints.content, Content::Any) {
-                let has_one =
-                    checkpoints_in(&checkpoints.path).is_ok_and(|found| !found.is_empty());
-                checkpoints.content = Content::Checkpoints(Cell::new(has_one));
+    fn watch_segment(&self, path: &Path, file: &File) {
+        let is_owner = |shard: &&WatchedShard| path.parent() == Some(&shard.log.path);
+        if let Some(shard) = self.shards.iter().find(is_owner) {
+            let segment = file.try_clone().ok().map(Arc::new);
+            let before = std::mem::replace(&mut *lock(&shard.segment), segment);
+            // The checkpoints may be deleted before the next check.
+            if before.is_none() {
+                shard.has_lost_checkpoints();
             }
         }
     }
@@ -138,7 +144,8 @@ impl Presence {
     /// Returns a descriptor that is readable after a deletion in one of the directories.
     fn deletions(&self) -> io::Result<OwnedFd> {
         let events = inotify::init(CreateFlags::CLOEXEC)?;
-        for one in &self.0 {
+        let of_shards = self.shards.iter().flat_map(|it| [&it.log, &it.checkpoints]);
+        for one in std::iter::once(&self.data).chain(of_shards) {
             inotify::add_watch(&events, &one.path, WatchFlags::DELETE)?;
         }
         Ok(events)
@@ -146,9 +153,9 @@ impl Presence {
 
     /// Returns the worst absence, with its first directory.
     fn worst(&self) -> Option<(Absence, &Path)> {
-        let last_first = self.0.iter().rev();
-        let absent = last_first.filter_map(|one| Some((one.absence()?, one.path.as_path())));
-        absent.max_by_key(|(absence, _)| *absence)
+        let data = self.data.absence(|| !identity::exists(&self.data.path));
+        let all = std::iter::once(data).chain(self.shards.iter().flat_map(WatchedShard::absences));
+        all.flatten().min_by_key(|(absence, _)| Reverse(*absence))
     }
 }
 
@@ -160,59 +167,73 @@ fn check_after(deletions: &OwnedFd) {
     }
 }
 
-/// Files that a directory must have.
-enum Content {
-    Identity,
-    /// The segment that takes commits, once it is open.
-    Log(Option<File>),
-    Any,
-    /// At least one, if there has been one since the log was opened. Before that, recovery may set all aside.
-    Checkpoints(Cell<bool>),
+struct WatchedShard {
+    log: Watched,
+    checkpoints: Watched,
+    /// The segment that takes commits, once the log is open. No file call is made under this lock.
+    segment: Mutex<Option<Arc<File>>>,
+    /// Whether there has been a checkpoint since the log was opened. Before that, recovery may set all aside.
+    had_checkpoint: AtomicBool,
+}
+
+impl WatchedShard {
+    fn absences(&self) -> [Option<(Absence, &Path)>; 2] {
+        let is_open = self.segment().is_some() || self.had_checkpoint.load(Ordering::Relaxed);
+        [
+            self.log.absence(|| self.has_lost_segment()),
+            self.checkpoints
+                .absence(|| is_open && self.has_lost_checkpoints()),
+        ]
+    }
+
+    fn segment(&self) -> Option<Arc<File>> {
+        lock(&self.segment).clone()
+    }
+
+    fn has_lost_segment(&self) -> bool {
+        self.segment().is_some_and(|segment| {
+            // Meanwhile the log may have moved on, and deleted this segment itself.
+            segment.metadata().is_ok_and(|found| found.nlink() == 0)
+                && self
+                    .segment()
+                    .is_some_and(|now| Arc::ptr_eq(&now, &segment))
+        })
+    }
+
+    /// Returns whether the last checkpoint is gone. Notes if there is one.
+    fn has_lost_checkpoints(&self) -> bool {
+        let had_one = self.had_checkpoint.load(Ordering::Relaxed);
+        checkpoints_in(&self.checkpoints.path).is_ok_and(|found| {
+            self.had_checkpoint
+                .fetch_or(!found.is_empty(), Ordering::Relaxed);
+            had_one && found.is_empty()
+        })
+    }
 }
 
 struct Watched {
     path: PathBuf,
     handle: File,
-    content: Content,
 }
 
 impl Watched {
-    fn open(path: PathBuf, content: Content) -> Result<Watched, DirectoryError> {
+    fn open(path: PathBuf) -> Result<Watched, DirectoryError> {
         let handle =
             File::open(&path).map_err(|source| failed(&path, "open the directory", source))?;
-        Ok(Watched {
-            path,
-            handle,
-            content,
-        })
+        Ok(Watched { path, handle })
     }
 
-    fn absence(&self) -> Option<Absence> {
-        let Ok(own) = self.handle.metadata() else {
-            return Some(Absence::Inaccessible);
+    /// `is_emptied` tells whether the directory, which is at its path, lacks a file that it must have.
+    fn absence(&self, is_emptied: impl FnOnce() -> bool) -> Option<(Absence, &Path)> {
+        let absence = match self.handle.metadata() {
+            Ok(own) if leads_to(&self.path, &own) => is_emptied().then_some(Absence::Deleted)?,
+            Ok(own) if own.nlink() == 0 => Absence::Deleted,
+            Ok(own) if self.present_path().is_ok_and(|now| leads_to(&now, &own)) => {
+                Absence::Renamed
+            }
+            _ => Absence::Inaccessible,
         };
-        let is_at = |path: &Path| leads_to(path, &own);
-        if is_at(&self.path) {
-            self.is_emptied().then_some(Absence::Deleted)
-        } else if own.nlink() == 0 {
-            Some(Absence::Deleted)
-        } else if self.present_path().is_ok_and(|path| is_at(&path)) {
-            Some(Absence::Renamed)
-        } else {
-            Some(Absence::Inaccessible)
-        }
-    }
-
-    fn is_emptied(&self) -> bool {
-        match &self.content {
-            Content::Identity => !identity::exists(&self.path),
-            Content::Log(Some(segment)) => segment.metadata().is_ok_and(|found| found.nlink() == 0),
-            Content::Log(None) | Content::Any => false,
-            Content::Checkpoints(had_one) => checkpoints_in(&self.path).is_ok_and(|found| {
-                had_one.set(had_one.get() || !found.is_empty());
-                had_one.get() && found.is_empty()
-            }),
-        }
+        Some((absence, &self.path))
     }
 
     /// Returns the path that the kernel knows for the handle.
@@ -244,7 +265,7 @@ mod tests {
             directory.checkpoint_directory(shard).unwrap();
         }
         fs::write(directory.path().join(identity::FILE), "").unwrap();
-        let mut presence = Presence::open(&directory, shards.into_iter()).unwrap();
+        let presence = Presence::open(&directory, shards.into_iter()).unwrap();
         for shard in shards {
             let [active, spare] =
                 ["1.wal", "2.wal"].map(|name| directory.log_path(shard).join(name));
