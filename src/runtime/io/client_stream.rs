@@ -12,7 +12,7 @@ use futures_rustls::TlsStream;
 use rustix::net::SendFlags;
 
 use super::net::{Accepted, TcpStream};
-use super::reactor::batch::Buffers;
+use super::reactor::batch::{Buffers, Output};
 
 /// Stream of one connection, with or without TLS. The defaults are those of a stream without batches.
 pub trait Duplex: AsyncRead + AsyncWrite + Unpin {
@@ -37,8 +37,6 @@ pub struct ClientStream {
     tcp: TcpStream,
     /// Leftover bytes, while the stream is between two cores.
     moving: Option<Box<Buffers>>,
-    /// Set from a queued write until its bytes are known to have left.
-    has_queued: bool,
 }
 
 impl From<Accepted> for ClientStream {
@@ -46,7 +44,6 @@ impl From<Accepted> for ClientStream {
         ClientStream {
             tcp: accepted.into_stream(),
             moving: None,
-            has_queued: false,
         }
     }
 }
@@ -61,27 +58,28 @@ impl ClientStream {
 
     /// Sends the buffered bytes with plain calls: all of them, or only those that no batch will send.
     fn poll_unsent(&mut self, cx: &mut Context<'_>, with_queued: bool) -> Poll<io::Result<()>> {
-        if !self.has_queued {
-            return Poll::Ready(Ok(()));
-        }
         self.arrive();
         let unsent = self.tcp.watched().with_buffers(|own| {
-            own.is_queued &= !with_queued;
-            (!own.is_queued).then(|| std::mem::take(&mut own.unsent))
+            let is_ours = match own.output {
+                Output::Empty => false,
+                Output::Queued(_) => with_queued,
+                Output::Unsent(_) => true,
+            };
+            is_ours.then(|| std::mem::take(&mut own.output))
         });
-        let Some(mut unsent) = unsent else {
+        let Some(Output::Queued(mut unsent) | Output::Unsent(mut unsent)) = unsent else {
             return Poll::Ready(Ok(()));
         };
         while !unsent.is_empty() {
             match Pin::new(&mut self.tcp).poll_write(cx, &unsent) {
                 Poll::Ready(Ok(count)) => drop(unsent.drain(..count)),
                 stopped => {
-                    self.tcp.watched().with_buffers(|own| own.unsent = unsent);
+                    let rest = Output::Unsent(unsent);
+                    self.tcp.watched().with_buffers(|own| own.output = rest);
                     return stopped.map_ok(drop);
                 }
             }
         }
-        self.has_queued = false;
         Poll::Ready(Ok(()))
     }
 
@@ -91,10 +89,10 @@ impl ClientStream {
             Some(brought) => *brought,
             None => self.tcp.watched().take_buffers(),
         };
-        if !buffers.unsent.is_empty() {
-            let sent = rustix::net::send(self.tcp.socket(), &buffers.unsent, SendFlags::NOSIGNAL);
+        if let Output::Queued(bytes) | Output::Unsent(bytes) = &buffers.output {
+            let sent = rustix::net::send(self.tcp.socket(), bytes, SendFlags::NOSIGNAL);
             // The next write reports an error again.
-            buffers.unsent.drain(..sent.unwrap_or(0));
+            buffers.output = Output::rest(bytes, sent.unwrap_or(0));
         }
         buffers
     }
@@ -112,12 +110,9 @@ impl Duplex for ClientStream {
     }
 
     fn leftover_bytes(&self) -> usize {
-        let size = |own: &Buffers| {
-            own.received.capacity() + usize::from(!own.is_queued) * own.unsent.capacity()
-        };
         match &self.moving {
-            Some(brought) => size(brought),
-            None => self.tcp.watched().with_buffers(|own| size(own)),
+            Some(brought) => brought.leftover_bytes(),
+            None => self.tcp.watched().with_buffers(|own| own.leftover_bytes()),
         }
     }
 
@@ -134,16 +129,7 @@ impl AsyncRead for ClientStream {
         buffer: &mut [u8],
     ) -> Poll<io::Result<usize>> {
         self.arrive();
-        let received = self.tcp.watched().with_received(|own| {
-            if own.received.is_empty() {
-                return own.error.take().map(|error| Err(error.into()));
-            }
-            let count = own.received.len().min(buffer.len());
-            buffer[..count].copy_from_slice(&own.received[..count]);
-            own.received = own.received[count..].to_vec();
-            Some(Ok(count))
-        });
-        match received {
+        match self.tcp.watched().read_batched(buffer) {
             Some(received) => Poll::Ready(received),
             None => Pin::new(&mut self.tcp).poll_read(cx, buffer),
         }
@@ -166,7 +152,6 @@ impl AsyncWrite for ClientStream {
     ) -> Poll<io::Result<usize>> {
         self.arrive();
         if let Some(size) = self.tcp.watched().queue(pieces, cx.waker()) {
-            self.has_queued = true;
             return Poll::Ready(Ok(size));
         }
         ready!(self.poll_unsent(cx, true))?;

@@ -17,6 +17,7 @@ use crate::io::backend::Backend;
 use crate::io::executor::{Queue, sleep, spawn_local};
 use crate::io::net::Sharing::Exclusive;
 use crate::io::net::{Listener, open};
+use crate::io::reactor::batch::Input;
 use crate::io::scheduler::{Executor, Settings};
 use crate::io::stats::CoreStats;
 use crate::limits::{BATCH_SOCKET_BYTES_MAX, BATCH_SOCKETS_MAX};
@@ -172,7 +173,7 @@ impl Server {
         }
         if self.random.usize(..10) == 0 {
             ready!(stream.as_mut().poll_flush(cx))?;
-            let is_empty = |own: &mut Buffers| own.unsent.is_empty();
+            let is_empty = |own: &mut Buffers| matches!(own.output, Output::Empty);
             assert!(stream.tcp.watched().with_buffers(is_empty));
         }
         ready!(stream.poll_pass_on(cx))?;
@@ -242,9 +243,15 @@ fn check(seed: u64, seen: &mut Seen) {
         seen.batched_operations += stats.read().ring_operations;
         for stream in servers.iter().flat_map(|it| &it.stream) {
             let brought = stream.moving.as_ref().unwrap();
-            assert!(stream.leftover_bytes() >= brought.received.len() + brought.unsent.len());
-            seen.moves_with_received += usize::from(!brought.received.is_empty());
-            seen.moves_with_unsent += usize::from(!brought.unsent.is_empty());
+            let received = match &brought.input {
+                Input::Kept(bytes) => bytes.len(),
+                Input::InRoom(_) => panic!("the room stays on its core"),
+                _ => 0,
+            };
+            let unsent = brought.output.bytes().len();
+            assert!(stream.leftover_bytes() >= received + unsent);
+            seen.moves_with_received += usize::from(received > 0);
+            seen.moves_with_unsent += usize::from(unsent > 0);
         }
     }
     for (client, server) in clients.iter().zip(servers) {
@@ -290,7 +297,11 @@ fn full_socket_wakes_its_task() {
                 return Poll::Ready(());
             }
             assert_eq!(stream.leftover_bytes(), 0, "queued bytes are the core's");
-            if stream.tcp.watched().with_buffers(|own| own.is_queued) {
+            if stream
+                .tcp
+                .watched()
+                .with_buffers(|own| matches!(own.output, Output::Queued(_)))
+            {
                 while stream.tcp.socket().send(&[0; 1 << 16]).is_ok() {}
             } else {
                 cx.waker().wake_by_ref();
