@@ -48,12 +48,10 @@ pub struct Settings {
     pub keep_alive: Option<KeepAlive>,
     pub request_bytes_max: u64,
     pub response_bytes_max: u64,
-    /// Token of the command line or of the last login. Empty if the cluster needs none.
-    pub token: Option<String>,
+    /// Token with which a client begins, in place of a login.
+    pub first_token: Option<String>,
     /// If false, a call makes one attempt, and returns its error.
     pub retries: bool,
-    /// Whether the first connection waits without a limit while an endpoint or its name server is silent.
-    pub is_patient: bool,
     /// Reports a failed connection, and with `logs_calls` each call.
     pub log: Option<fn(level: &str, endpoint: &str, text: &str)>,
     pub logs_calls: bool,
@@ -64,6 +62,10 @@ pub struct Settings {
 
 pub struct Client {
     pub settings: Settings,
+    /// Token of the next call. Empty if the cluster needs none, and `None` if a login is due.
+    pub token: Option<String>,
+    /// Whether the next connection waits without a limit while an endpoint or its name server is silent. Holds once.
+    pub is_patient: bool,
     /// Configuration for the endpoints that ask for TLS.
     pub(crate) tls: Option<Arc<ClientConfig>>,
     /// Endpoints as typed, with their URLs. The first is in use.
@@ -85,6 +87,8 @@ impl Client {
             .then(|| settings.access.files.load(b"h2"))
             .transpose();
         Ok(Client {
+            token: settings.first_token.clone(),
+            is_patient: false,
             settings,
             tls: tls.map_err(|error| ClientError::Tls(error.into()))?,
             endpoints,
@@ -107,6 +111,8 @@ impl Client {
     /// Returns a client of one endpoint, with a configuration for TLS that is already loaded.
     pub fn with_tls(settings: Settings, url: &Url, tls: Option<Arc<ClientConfig>>) -> Client {
         Client {
+            token: settings.first_token.clone(),
+            is_patient: false,
             settings,
             tls,
             endpoints: vec![(url.to_string(), url.clone())],
@@ -119,11 +125,22 @@ impl Client {
     pub fn fork(&self) -> Client {
         Client {
             settings: self.settings.clone(),
+            token: self.token.clone(),
+            is_patient: self.is_patient,
             tls: self.tls.clone(),
             endpoints: self.endpoints.clone(),
             channel: None,
             cluster: self.cluster,
         }
+    }
+
+    /// Returns a client of other endpoints, with the same settings and token. Reads the files for TLS again.
+    pub fn for_endpoints(&self, names: &[String]) -> Outcome<Client> {
+        Ok(Client {
+            token: self.token.clone(),
+            is_patient: self.is_patient,
+            ..Client::new(self.settings.clone(), names)?
+        })
     }
 
     /// Makes this client and its forks skip each endpoint of another cluster, before they send anything else to it.
@@ -163,7 +180,7 @@ impl Client {
         };
         names
             .chunks(1)
-            .map(|name| Client::new(self.settings.clone(), name))
+            .map(|name| self.for_endpoints(name))
             .collect()
     }
 
@@ -217,7 +234,7 @@ impl Client {
                 message: format!("trying to send message larger than max ({size} vs. {size_max})"),
             }));
         }
-        if self.settings.token.is_none() {
+        if self.token.is_none() {
             self.log_in()?;
         }
         match self.call_any(method, request) {
@@ -318,7 +335,7 @@ impl Client {
         let Some(login) = self.settings.access.login.clone() else {
             return Ok(());
         };
-        self.settings.token = None;
+        self.token = None;
         let mut token = self.authenticate(login);
         if let Err(error) = &token
             && (error.is(AuthError::LoginFailed) || error.is(AuthError::NoPassword))
@@ -329,7 +346,7 @@ impl Client {
                 Fallback::Certificate => Ok(String::new()),
             };
         }
-        self.settings.token = Some(token.map_err(CallError::Login)?);
+        self.token = Some(token.map_err(CallError::Login)?);
         Ok(())
     }
 
@@ -428,7 +445,7 @@ impl Client {
     /// Makes the first connection of a patient client, before the time of its call begins. A command that catches signals
     /// must call it before that.
     pub fn connect_patiently(&mut self) -> Result<(), ClientError> {
-        match std::mem::take(&mut self.settings.is_patient) {
+        match std::mem::take(&mut self.is_patient) {
             true => self.connect_any(self.deadline(), true),
             false => Ok(()),
         }
@@ -480,11 +497,7 @@ impl Client {
         metadata: &[(&'static str, &str)],
         is_alone: bool,
     ) -> Result<(), ClientError> {
-        let token = self
-            .settings
-            .token
-            .clone()
-            .filter(|token| !token.is_empty());
+        let token = self.token.clone().filter(|token| !token.is_empty());
         let shard = self.settings.shard.map(|shard| shard.to_string());
         let metadata = [
             metadata,

@@ -86,7 +86,7 @@ impl Flags {
     /// Returns a client for a command for which etcdctl has no timeout. `--command-timeout` still limits it.
     pub(crate) fn patient_client(&self) -> Outcome<Client> {
         let mut client = self.client()?;
-        client.settings.is_patient = self.command_timeout.is_none();
+        client.is_patient = self.command_timeout.is_none();
         Ok(client)
     }
 
@@ -112,10 +112,9 @@ impl Flags {
             }),
             request_bytes_max: size_or(self.max_request_bytes, REQUEST_BYTES_DEFAULT),
             response_bytes_max: size_or(self.max_recv_bytes, RESPONSE_BYTES_DEFAULT),
-            token: self.auth_jwt_token.clone(),
+            first_token: self.auth_jwt_token.clone(),
             fallback: None,
             retries: true,
-            is_patient: false,
             log: Some(log),
             logs_calls: self.debug,
             shard: self.shard,

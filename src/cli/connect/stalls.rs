@@ -35,7 +35,7 @@ impl Recordings {
         let others = members.iter().filter(|member| lacks(&found, member.id));
         let others = in_parallel(others, |member| {
             member.client_ur_ls.chunks(1).find_map(|url| {
-                let mut other = Client::new(client.settings.clone(), url).ok()?;
+                let mut other = client.for_endpoints(url).ok()?;
                 // A frozen member costs only the dial timeout.
                 other.connect(other.deadline()).ok()?;
                 // The URL may be for another network, and lead elsewhere from here.

@@ -91,7 +91,7 @@ fn passage(member: &mut Client, state: &MigrationResponse) -> Passage {
     if let Err(error) = own.connect(own.deadline()) {
         return Passage::MemberDown(error.to_string());
     }
-    (member.settings.is_local, member.settings.token) = (false, None);
+    (member.settings.is_local, member.token) = (false, None);
     // The source must get only its own password, and a cluster that rejects it is not the source.
     if let Some(Fallback::Login(login)) = member.settings.fallback.take() {
         member.settings.access.login = Some(login);

@@ -45,7 +45,7 @@ impl Source {
         }
         let renewed = self.client.split(false).and_then(|clients| {
             let names = Vec::from_iter(clients.iter().map(|one| one.endpoint().to_owned()));
-            Client::new(self.client.settings.clone(), &names)
+            self.client.for_endpoints(&names)
         });
         let renewed = renewed.map(|client| *self = Source { client, tls_files });
         renewed.is_ok()

@@ -283,7 +283,7 @@ fn silent_peers(member: &Client, facts: &Facts) -> Vec<Finding> {
     let own = facts.own_id();
     let peers = facts.members.iter().filter(|peer| Some(peer.id) != own);
     let check = |peer: &Member| {
-        let mut client = Client::new(member.settings.clone(), peer.client_ur_ls.get(..1)?).ok()?;
+        let mut client = member.for_endpoints(peer.client_ur_ls.get(..1)?).ok()?;
         let is_silent = matches!(client.connect(client.deadline()), Err(ClientError::Late));
         let (name, url) = (&peer.name, client.endpoint());
         is_silent.then(|| finding(

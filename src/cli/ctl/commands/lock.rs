@@ -74,7 +74,7 @@ impl Elect {
             });
         }
         // The retries never end, and look at signals.
-        client.settings.is_patient = false;
+        client.is_patient = false;
         let interrupt = Interrupt::catch()?;
         let mut shown = pb::RangeResponse::default();
         Retry::every(TICK).run(Failure::is_transient, || {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use kontiki_client::{Client, NEVER, Retry, Settings, now};
+use kontiki_client::{Client, NEVER, Retry, now};
 use kontiki_datadir::checkpoint::PacedFile;
 use kontiki_datadir::directory::{DataDirectory, rename_durably};
 use kontiki_datadir::identity;
@@ -314,12 +314,12 @@ fn check(backup: &Path, manifest: &Manifest) -> Outcome<Revisions> {
 /// Returns the revision of each shard, if linearizable reads succeed. An etcd does not confirm its snapshots itself.
 fn current_revisions(client: &mut Client, shards: &[Shard]) -> Option<Vec<i64>> {
     let settings = client.settings.clone();
-    (client.settings.shard, client.settings.is_patient) = (None, false);
+    let is_patient = std::mem::take(&mut client.is_patient);
+    client.settings.shard = None;
     client.settings.access.call_time = settings.access.call_time.min(CONFIRMATION_TIMEOUT);
     let read = |shard: &Shard| Some(read_header(client, &shard.prefix).ok()?.revision);
     let revisions = shards.iter().map(read).collect();
-    let token = client.settings.token.take();
-    client.settings = Settings { token, ..settings };
+    (client.settings, client.is_patient) = (settings, is_patient);
     revisions
 }
 

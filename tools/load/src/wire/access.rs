@@ -122,16 +122,12 @@ impl Access {
             },
             request_bytes_max: u64::MAX,
             response_bytes_max: MESSAGE_BYTES_MAX as u64,
-            token: token.clone(),
+            first_token: token.clone(),
             ..Settings::default()
         };
         let mut client = Client::with_tls(settings, endpoint, self.tls.clone());
         let result = work(&mut client);
-        if let Some(new) = client
-            .settings
-            .token
-            .filter(|new| Some(new) != token.as_ref())
-        {
+        if let Some(new) = client.token.filter(|new| Some(new) != token.as_ref()) {
             *self.locked_token() = Some(new);
         }
         result.map_err(|error| {
