@@ -421,7 +421,7 @@ impl<'a> Client<'a> {
                 .feed(&call, package.as_slice())?;
         }
         let words = Vec::from_iter(arguments.iter().map(|word| quote(word)));
-        let mut calls = vec![format!("check_flags {}", words.join(" "))];
+        let mut calls = vec![format!("check_program {}", words.join(" "))];
         calls.extend(
             files
                 .iter()

@@ -189,7 +189,11 @@ log_flag() {
     if [ -L "$1/log" ]; then echo "--wal-dir=$1/log"; fi
 }
 
-check_flags() {
+# check_program FLAG...
+check_program() {
+    case "$(/usr/bin/kontiki --version)" in "kontiki 0."[0-3].*)
+        fail "this package is older than 0.4.0; name a newer one in the inventory, or use the kontiki deploy of its own version" ;;
+    esac
     /usr/bin/kontiki "$@" --help >/dev/null || fail "the program of this package does not run here, or rejects a setting"
 }
 

@@ -34,6 +34,7 @@ mod status;
 mod steps;
 mod survey;
 mod survivors;
+mod upgrade;
 
 #[cfg(test)]
 mod tests;

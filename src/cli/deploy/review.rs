@@ -7,11 +7,12 @@ use super::inventory::Inventory;
 use super::report::unit_settings;
 use super::steps::Deployment;
 use super::survey::{Health, State};
-use super::{checks, issue, layout};
+use super::{checks, issue, layout, upgrade};
 use crate::terminal::output::say;
 
 /// Reviews a run that keeps the cluster's data.
 pub(super) fn change(deployment: &Deployment, states: &[State]) -> Result<(), Error> {
+    upgrade::check(states, &deployment.package_digest)?;
     check_settings(deployment.inventory, states)?;
     check_migration(deployment, states)?;
     check_users(deployment, states)

@@ -144,7 +144,7 @@ impl Deployment<'_> {
         }
     }
 
-    /// Installs the package, and checks that its program knows the flags.
+    /// Installs the package, and checks that its program is recent enough and knows the flags.
     fn install_package(&self, state: &State) -> Result<(), Error> {
         let (host, ssh) = (state.host, self.ssh(state.host));
         if state.report.value("package") != Some(&self.package_digest) {
@@ -159,7 +159,7 @@ impl Deployment<'_> {
             .iter()
             .map(|flag| quote(flag))
             .collect();
-        ssh.run(&format!("check_flags {}", flags.join(" ")))
+        ssh.run(&format!("check_program {}", flags.join(" ")))
             .map(drop)
     }
 

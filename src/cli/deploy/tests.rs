@@ -5,7 +5,8 @@ use std::path::Path;
 use clap::Parser as _;
 use kontiki_client::ClientError;
 use kontiki_client::advice::absence::Absence;
-use kontiki_etcd::api::pb::etcdserverpb::Member;
+use kontiki_client::metrics::Metrics;
+use kontiki_etcd::api::pb::etcdserverpb::{DowngradeInfo, Member, StatusResponse};
 use kontiki_etcd::api::pb::kontiki::TimeoutsResponse;
 
 use super::plan::{Facts, Plan, Staged};
@@ -576,6 +577,60 @@ fn differences_have_values() {
             "kontiki-backup.timer: OnCalendar: daily -> weekly",
         ]
     );
+}
+
+/// Goal: no run goes on beside a member before 0.4.0, and no package changes below feature level 12 in any shard.
+#[test]
+fn upgrades_need_a_recent_cluster() {
+    let inventory = single("");
+    // Words with `=` are the member's metrics.
+    let state = |words: &str| {
+        let has = |word| words.contains(word);
+        let metric = |word: &str| match word.split_once('=')? {
+            ("level", level) => Some(format!("kontiki_feature_level {level}\n")),
+            (_, version) => Some(format!("kontiki_version{{version=\"{version}\"}} 1\n")),
+        };
+        let package = if has("upgraded") { "new" } else { "other" };
+        let installed = if has("old-program") { "0.1.0" } else { "0.4.0" };
+        survey::State {
+            host: &inventory.hosts[0],
+            facts: Facts {
+                has_data: true,
+                is_running: !has("stopped"),
+                serves: !has("stopped") && !has("lags"),
+                ..Facts::default()
+            },
+            report: Report(format!("package {package}\nversion {installed}\n")),
+            differences: Vec::new(),
+            status: Some(StatusResponse {
+                downgrade_info: Some(DowngradeInfo {
+                    enabled: has("downgrade"),
+                    ..DowngradeInfo::default()
+                }),
+                ..StatusResponse::default()
+            }),
+            timeouts: None,
+            metrics: Some(Metrics(words.split(' ').filter_map(metric).collect())),
+            health: survey::Health::Healthy,
+        }
+    };
+    for (members, expected) in [
+        (["level=12 runs=0.4.0", "level=13 runs=0.10.0"], "Ok"),
+        (["level=12 downgrade", "level=0 lags"], "Ok"),
+        (["level=12", "level=12 level=11"], "LowLevel"),
+        (["level=0", "stopped"], "LowLevel"),
+        (["level=0 upgraded", "stopped"], "Ok"),
+        (["", ""], "Ok"),
+        (["downgrade", ""], "LowLevel"),
+        (["", "stopped"], "LowLevel"),
+        (["level=12", "level=12 runs=0.3.0 upgraded"], "OldMember"),
+        (["level=12", "old-program lags"], "OldMember"),
+        (["level=12", "level=12 runs=0.4.0 old-program"], "Ok"),
+        (["old-program stopped", "old-program stopped"], "Ok"),
+    ] {
+        let outcome = format!("{:?}", upgrade::check(&members.map(state), "new"));
+        assert!(outcome.contains(expected), "{members:?}: {outcome}");
+    }
 }
 
 /// Goal: a limit cannot fall below the data, but a full cluster can keep or raise its limit.
