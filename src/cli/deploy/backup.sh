@@ -38,7 +38,7 @@ revision() {
 rm -rf incomplete incomplete.part
 for time in $times; do placeholder "snapshot-$time.db" "backup-$time"; done
 for name in unconfirmed*.db; do [ ! -e "$name" ] || placeholder "$name" "${name%.db}"; done
-# Up to 0.4.0, a backup also succeeds at a member that is cut off. Unlike a health check, this read passes alarms and migrations.
+# With 0.4.0, a backup also succeeds at a member that is cut off. Unlike a health check, this read passes alarms and migrations.
 is_confirmed=true has_leader=true
 kontiki ctl --local member list >/dev/null || has_leader=false
 output=$(kontiki backup "$PWD/incomplete" --keep "$2" 2>&1) || is_confirmed=false
@@ -70,26 +70,20 @@ if ! $is_confirmed; then
 fi
 
 new="snapshot-${saved#*-}.db"
-has_history=false
 for label in $labels; do
     [ -e "$saved/$label" ] || continue
     cp "$saved/$label" ".$new.$label"
     sync ".$new.$label"
-    [ "$label" = revisions ] || has_history=true
 done
 mv -T "$data" "$new"
 sync .
 echo "$output"
 
-if $has_history; then
-    [ ! -e "$unconfirmed" ] || [ -e "incomplete/${unconfirmed%.db}" ] || mv "$unconfirmed" incomplete
-    for time in $times; do
-        # After a crash, a partly removed directory must not look complete.
-        [ -e "incomplete/backup-$time" ] || mv "snapshot-$time.db" ".snapshot-$time.db".* incomplete
-    done
-else
-    echo "Warning: this package is too old to tell histories apart, so no snapshot is removed: upgrade it" >&2
-fi
+[ ! -e "$unconfirmed" ] || [ -e "incomplete/${unconfirmed%.db}" ] || mv "$unconfirmed" incomplete
+for time in $times; do
+    # After a crash, a partly removed directory must not look complete.
+    [ -e "incomplete/backup-$time" ] || mv "snapshot-$time.db" ".snapshot-$time.db".* incomplete
+done
 rm -rf incomplete
 backup_metrics >$metrics/backup.new && chmod 644 $metrics/backup.new && mv $metrics/backup.new $metrics/backup.prom ||
     echo "Warning: the snapshot is saved, but $metrics/backup.prom is outdated: check that disk" >&2

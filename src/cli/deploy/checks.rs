@@ -136,11 +136,8 @@ pub(super) fn lost_timeouts(found: Option<&TimeoutsResponse>) -> Option<String> 
 
 /// Rejects limits under which a new cluster would begin full. `data` is the output of `kontiki verify`.
 pub(super) fn room(inventory: &Inventory, host: &Host, data: &Report) -> Result<(), Error> {
-    let sizes = Vec::from_iter(outputs::shards(data).iter().filter_map(|shard| {
-        // Older programs print only the size of the file.
-        let exact = shard.last_entry.map(|last| last.keyspace_bytes);
-        exact.or(shard.checkpoint_bytes)
-    }));
+    let ends = outputs::shards(data);
+    let sizes = Vec::from_iter(ends.iter().map(|end| end.last_entry.keyspace_bytes));
     let config = inventory.config(host);
     // Each shard has the whole quota.
     let largest = sizes

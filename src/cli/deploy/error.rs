@@ -222,10 +222,6 @@ pub(crate) enum Error {
         "{0} has a newer log in one shard and an older log in another, so either choice may lose writes. To recover without its data, mark it `retired: true`"
     )]
     NewerShard(String),
-    #[error(
-        "{0} may have a newer log, and the inventory's package is too old to tell; use the package of this version"
-    )]
-    NoTerms(String),
     #[error("the backup {0} {1}\nTo recover without its writes, move it out of that directory")]
     NewerSnapshot(String, Doubt),
     #[error(

@@ -395,16 +395,11 @@ set_aside() {
     fi
 }
 
-# json_flag COMMAND: prints nothing if the package is too old for JSON.
-json_flag() {
-    case "$(/usr/bin/kontiki "$1" --help)" in *--write-out*) echo --write-out=json ;; esac
-}
-
 # verify DIRECTORY
 verify() {
     set -- --data-dir "$1" $(log_flag "$1")
     # After a failure, the operator needs the text.
-    output=$(as_member /usr/bin/kontiki verify $(json_flag verify) "$@" 2>&1) ||
+    output=$(as_member /usr/bin/kontiki verify --write-out=json "$@" 2>&1) ||
         fail "$(as_member /usr/bin/kontiki verify "$@" 2>&1 && printf '%s\n' "$output")"
     printf '%s\n' "$output"
 }
@@ -427,7 +422,7 @@ snapshot_status() {
 
 # list_archive ARCHIVE FLAG...
 list_archive() {
-    as_member timeout --verbose 120 /usr/bin/kontiki restore --list $(json_flag restore) "$@"
+    as_member timeout --verbose 120 /usr/bin/kontiki restore --list --write-out=json "$@"
 }
 
 delete_staging() {

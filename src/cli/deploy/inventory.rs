@@ -396,9 +396,8 @@ fn form_fault(text: String) -> Fault {
 /// Returns a setting in the syntax of a flag, which lacks YAML's `yes`, `off` and `8e9`.
 fn flag_value(name: &str, text: &str) -> String {
     let kind = config::flags::find(name).map(|flag| flag.kind);
-    // Older members reject `1_000`.
     let has_separator = text.contains('_') && !text.starts_with('0');
-    // A switch has one spelling, so that a plan shows no change between `FALSE` and `false`.
+    // A value has one spelling, so that a plan shows no change between `FALSE` and `false`, or `1_000` and `1000`.
     let kind = kind.filter(|kind| {
         has_separator || matches!(Value::parse(*kind, text), Ok(Value::Bool(_)) | Err(_))
     });

@@ -76,7 +76,7 @@ impl<'a> Deployment<'a> {
         let status = read.as_ref().and_then(|_| self.cluster.status(host).ok());
         let serves = matches!(read, Some(Ok(())));
         let metrics = read.as_ref().map(|_| self.cluster.metrics(host));
-        // The member knows the reason. The host also sees an unmount outside the member's namespace, and older members.
+        // The member knows the reason. The host also sees an unmount outside the member's namespace.
         let absence = metrics
             .as_ref()
             .and_then(missing_data)

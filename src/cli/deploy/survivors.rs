@@ -2,11 +2,9 @@
 
 use std::cmp::Reverse;
 
-use kontiki_node::server::ShardReport;
-
 use super::error::Error;
 use super::inventory::Host;
-use super::outputs;
+use super::outputs::{self, LogEnd};
 use super::report::Report;
 use super::steps::Deployment;
 use super::survey::State;
@@ -30,10 +28,6 @@ pub(crate) enum Doubt {
         "has revision {0}, but the survivor's writes after revision {1} may be uncommitted and differ from it; use the backup with --restore"
     )]
     Uncommitted(i64, i64),
-    #[error(
-        "cannot be compared, because the inventory's package is too old; use the package of this version"
-    )]
-    OldPackage,
     #[error("cannot be read, and may be newer than the survivor: {0}")]
     Unreadable(String),
 }
@@ -62,15 +56,13 @@ impl Deployment<'_> {
         compare_backups(&own, backups)
     }
 
-    fn read_logs(&self, host: &Host) -> Result<Vec<ShardReport>, Error> {
+    fn read_logs(&self, host: &Host) -> Result<Vec<LogEnd>, Error> {
         let ends = outputs::shards(&Report(self.ssh(host).run("verify $state/data")?));
         for end in &ends {
-            let term = end
-                .last_entry
-                .map_or("unknown".into(), |last| last.term.to_string());
             say!(
-                "      {}: last term {term}, last index {}, at least {} committed",
+                "      {}: last term {}, last index {}, at least {} committed",
                 host.name,
+                end.last_entry.term,
                 end.last_index,
                 end.commit_index
             );
@@ -122,21 +114,18 @@ impl Deployment<'_> {
 }
 
 /// Fails if the survivor `name` may have a committed entry that `own` lacks.
-fn compare_logs(own: &[ShardReport], other: &[ShardReport], name: &str) -> Result<(), Error> {
-    let lacks = |a: &[ShardReport], b: &[ShardReport]| a.iter().zip(b).any(|(a, b)| may_lack(a, b));
+fn compare_logs(own: &[LogEnd], other: &[LogEnd], name: &str) -> Result<(), Error> {
+    let lacks = |a: &[LogEnd], b: &[LogEnd]| a.iter().zip(b).any(|(a, b)| may_lack(a, b));
     match (lacks(own, other), lacks(other, own)) {
         (false, _) => Ok(()),
         (true, false) => Err(Error::NewerLog(name.into())),
-        (true, true) if own.iter().any(|end| end.last_entry.is_none()) => {
-            Err(Error::NoTerms(name.into()))
-        }
         (true, true) => Err(Error::NewerShard(name.into())),
     }
 }
 
 /// Compares the newest backup first, because the operator restores the backup that the error names. An unreadable backup
 /// may be the newest.
-fn compare_backups(own: &[ShardReport], mut backups: Vec<FoundBackup>) -> Result<(), Error> {
+fn compare_backups(own: &[LogEnd], mut backups: Vec<FoundBackup>) -> Result<(), Error> {
     backups.sort_by_key(|backup| {
         let revisions = backup.revisions.as_ref().ok();
         revisions.map(|all| Reverse(all.iter().copied().fold(0, i64::saturating_add)))
@@ -148,7 +137,7 @@ fn compare_backups(own: &[ShardReport], mut backups: Vec<FoundBackup>) -> Result
 }
 
 /// Fails unless `own` has committed each revision of a backup. A later leader may have replaced uncommitted entries.
-fn compare_backup(own: &[ShardReport], revisions: &[i64]) -> Result<(), Doubt> {
+fn compare_backup(own: &[LogEnd], revisions: &[i64]) -> Result<(), Doubt> {
     if revisions.len() != own.len() {
         let (found, expected) = (revisions.len(), own.len());
         return Err(Doubt::Unreadable(format!(
@@ -158,20 +147,18 @@ fn compare_backup(own: &[ShardReport], revisions: &[i64]) -> Result<(), Doubt> {
     own.iter()
         .zip(revisions)
         .try_for_each(|(end, &saved)| match end.last_entry {
-            None => Err(Doubt::OldPackage),
-            Some(last) if saved > last.revision => Err(Doubt::Newer(saved, last.revision)),
-            Some(last) if saved > last.committed_revision => {
+            last if saved > last.revision => Err(Doubt::Newer(saved, last.revision)),
+            last if saved > last.committed_revision => {
                 Err(Doubt::Uncommitted(saved, last.committed_revision))
             }
-            Some(_) => Ok(()),
+            _ => Ok(()),
         })
 }
 
 /// Returns whether `other` may have a committed entry that `own` lacks. Orders logs as an election does.
-fn may_lack(own: &ShardReport, other: &ShardReport) -> bool {
-    let entries = own.last_entry.zip(other.last_entry);
+fn may_lack(own: &LogEnd, other: &LogEnd) -> bool {
     let is_older =
-        entries.is_none_or(|(a, b)| (a.term, own.last_index) < (b.term, other.last_index));
+        (own.last_entry.term, own.last_index) < (other.last_entry.term, other.last_index);
     other.commit_index > own.last_index || other.last_index > own.commit_index && is_older
 }
 
@@ -179,18 +166,17 @@ fn may_lack(own: &ShardReport, other: &ShardReport) -> bool {
 mod tests {
     use super::*;
 
-    /// Takes the last term, last index and commit index of each shard. Term 0 stands for an older program.
-    fn logs(shards: &[[u64; 3]]) -> Vec<ShardReport> {
-        let shard = |&[term, last_index, commit_index]: &[u64; 3]| ShardReport {
+    /// Takes the last term, last index and commit index of each shard.
+    fn logs(shards: &[[u64; 3]]) -> Vec<LogEnd> {
+        let shard = |&[term, last_index, commit_index]: &[u64; 3]| LogEnd {
             last_index,
             commit_index,
-            checkpoint_bytes: None,
-            last_entry: (term > 0).then_some(kontiki_node::server::LastEntry {
+            last_entry: kontiki_node::server::LastEntry {
                 term,
                 revision: last_index.cast_signed(),
                 committed_revision: commit_index.cast_signed(),
                 keyspace_bytes: 1,
-            }),
+            },
         };
         shards.iter().map(shard).collect()
     }
@@ -214,15 +200,13 @@ mod tests {
             &[[2, 8, 8], [2, 6, 5]],
             ["NewerShard"; 2],
         );
-        check(&[[0, 8, 8]], &[[0, 9, 8]], ["NewerLog", "Ok"]);
-        check(&[[0, 90, 8]], &[[0, 19, 18]], ["NoTerms"; 2]);
     }
 
     /// Goal: a backup passes only if each shard is known to have committed its revision.
     #[test]
     fn backups_are_compared() {
         let own = logs(&[[2, 5, 5], [2, 90, 8]]);
-        let check = |own: &[ShardReport], saved: &[i64], expected| {
+        let check = |own: &[LogEnd], saved: &[i64], expected| {
             let outcome = format!("{:?}", compare_backup(own, saved));
             assert!(outcome.contains(expected), "{saved:?}: {outcome}");
         };
@@ -231,7 +215,6 @@ mod tests {
         check(&own, &[5, 90], "Uncommitted");
         check(&own, &[5, 91], "Newer");
         check(&own, &[5], "Unreadable");
-        check(&logs(&[[0, 5, 5]]), &[1], "OldPackage");
     }
 
     /// Goal: the error names an unreadable backup, or else the newest, in any order of the hosts.
