@@ -23,8 +23,8 @@ use crate::terminal::{print, print_line};
 
 /// Rows of each table in the text.
 const ROWS_MAX: usize = 6;
-const NO_RECORDING: &str = "\nNo recording of slow requests was read: the member is overloaded, is an etcd or an \
-                            older Kontiki, or serves no HTTP on this port.\n";
+const NO_RECORDING: &str = "\nNo recording of slow requests was read: the member is overloaded, is an etcd, or \
+                            serves no HTTP on this port.\n";
 
 #[derive(Args)]
 pub(crate) struct Explain {
@@ -207,9 +207,7 @@ impl Latency {
         }
         if !text.is_empty() && !self.unrecorded_members.is_empty() {
             let names = shown(&self.unrecorded_members.join(", "));
-            text += &format!(
-                "\nNo recording of {names}: unreachable from here, or of an older version.\n"
-            );
+            text += &format!("\nNo recording of {names}: unreachable from here.\n");
         }
         text
     }

@@ -25,7 +25,7 @@ impl Target {
         self.offer(versions, deleted, main)
     }
 
-    /// Returns false if the leader rejects this form, as one of an older version may.
+    /// Returns false if the leader rejects this form, because its keys are others.
     fn offer(
         &mut self,
         versions: Vec<Version>,

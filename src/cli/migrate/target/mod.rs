@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use kontiki_client::{Client, Request, Retry, TICK};
 use kontiki_engine::keyspace::auth::AuthError;
-use kontiki_engine::keyspace::copy::{Batch, CopyError, PLACEHOLDERS_MAX, Version, fill_floor};
+use kontiki_engine::keyspace::copy::{Batch, CopyError, PLACEHOLDERS_MAX, Version};
 use kontiki_engine::shard::event::{MigrationRefusal, MigrationStep, Refusal};
 use kontiki_etcd::api::pb::etcdserverpb::RangeRequest;
 use kontiki_etcd::api::pb::kontiki::{MigrateRequest, MigrationRequest, MigrationResponse};
@@ -22,7 +22,7 @@ use crate::terminal::failure::{Failure, Outcome};
 const BATCH_BYTES_MAX: usize = 256 << 10;
 /// Leases in one batch.
 const BATCH_LEASES_MAX: usize = 4_096;
-/// Placeholders of one revision that a batch lists. The leader adds more by itself, unless it has an older version.
+/// Most placeholders that the leader should have to add to the last revision of a batch.
 const FILLED_SUBS_MAX: u32 = 1_024;
 /// Keys in one read of the new cluster.
 const PAGE_KEYS_MAX: i64 = 10_000;
@@ -203,7 +203,7 @@ impl Target {
         }
         let batch = Batch {
             after: self.revision,
-            versions: fill_floor(std::mem::take(&mut self.versions), floor, FILLED_SUBS_MAX),
+            versions: std::mem::take(&mut self.versions),
             deleted,
             floor,
             leases: std::mem::take(&mut self.leases).into_iter().collect(),
