@@ -300,7 +300,7 @@ fn continuous_backup_is_read() {
 fn inventory_in_other_spellings_is_read() {
     let text = "\u{feff}cluster: test\r\npackage: k.deb\r\nssh-options:\r\nbackup:\r\nhosts:\r\n\
                 - {name: no, address: 127.0.0.1, retired: no, settings: }\r\n\
-                settings: {busy-poll: yes, console: FALSE, pre-vote: Off, quota-backend-bytes: 8e9, max-txn-ops: 1_000, cors: no}\r\n";
+                settings: {enable-v2: yes, console: FALSE, pre-vote: Off, quota-backend-bytes: 8e9, max-txn-ops: 1_000, cors: no}\r\n";
     let little = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
     let big = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
     for bytes in [Vec::from(text), little, big] {
@@ -308,7 +308,7 @@ fn inventory_in_other_spellings_is_read() {
         let flags = inventory.flags(&inventory.hosts[0]);
         for flag in [
             "--name=no",
-            "--busy-poll=true",
+            "--enable-v2=true",
             "--console=false",
             "--pre-vote=false",
             "--quota-backend-bytes=8000000000",

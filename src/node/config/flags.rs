@@ -243,7 +243,6 @@ pub(super) const ALWAYS_COMPARED: &str =
 pub(super) const ALWAYS_PERSISTED: &str = "checkpoints of leases are always stored with the leases";
 /// Reason why the source address needs no option.
 pub(super) const LOCAL_ADDRESS: &str = "the kernel chooses the address of outgoing connections";
-const NO_POLLING: &str = "idle cores always sleep, because polling has shown no gain";
 const NO_BACKEND: &str = "there is no bbolt backend";
 /// Reason why defragmentation needs no option.
 pub(super) const NO_DEFRAG: &str = "there is no database file to defragment";
@@ -409,8 +408,6 @@ pub const FLAGS: &[Flag] = &[
     works("shards", Uint32, "1", Kontiki, "Expected number of shards: one more than the number of --shard-prefixes. 1 skips this check."),
     works("io-backend", Text, "auto", Kontiki, "How the cores wait for I/O: io_uring, epoll, or auto (io_uring where the kernel and the container allow it)."),
     works("console", Bool, "true", Kontiki, "Serve the read-only console at /ui on the ports of the JSON gateway."),
-    no_meaning("busy-poll", Bool, "false", Kontiki, NO_POLLING),
-    no_meaning("busy-poll-time", Duration, "2ms", Kontiki, NO_POLLING),
     works("wal-write", Text, "auto", Kontiki, "How the log is written: mapped (memory map and fdatasync), written (synchronous writes), direct (O_DIRECT and fdatasync), or auto (mapped where that pays, as on ext4 and XFS; otherwise written)."),
     works("max-write-keys", Uint, "100000", Kontiki, "Maximum number of keys that one write reads, compares or returns, and of keys of one lease; 0: no limit. Other writes wait while these keys are processed. The leader's value applies."),
     works("checkpoint-payload-bytes", Uint, "268435456", Kontiki, "Total size of log entries that triggers a checkpoint; raised to the size of the last checkpoint if that is larger."),

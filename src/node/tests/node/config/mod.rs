@@ -564,15 +564,6 @@ fn file() {
     );
 }
 
-/// Goal: the flags for polling, which released versions have, are accepted with a warning.
-#[test]
-fn busy_polling_has_no_effect() {
-    let options = ["--busy-poll=true", "--busy-poll-time=5ms"];
-    let (config, notices) = read(&options.join(" "), &[], None).expect("valid");
-    assert_eq!(config, run(""));
-    assert_eq!(without_effect(&notices), options);
-}
-
 /// Goal: help and version are requested whatever else a well-formed line says.
 #[test]
 fn printed() {
