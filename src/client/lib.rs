@@ -13,6 +13,7 @@ pub mod flags;
 pub mod metrics;
 pub mod mounts;
 pub mod permission;
+pub mod text;
 pub mod tls;
 
 mod calls;

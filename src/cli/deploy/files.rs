@@ -5,6 +5,7 @@ use std::io;
 use std::path::Path;
 
 use aws_lc_rs::digest::SHA256;
+use kontiki_client::text::decode;
 use kontiki_engine::base::limits::CONFIG_FILE_SIZE_BYTES_MAX;
 use kontiki_node::server::read_root_password;
 
@@ -135,7 +136,7 @@ fn read_s3_profile(inventory: &Inventory) -> Result<Option<String>, Error> {
         return Ok(None);
     };
     let bytes = read(path, CONFIG_FILE_SIZE_BYTES_MAX)?;
-    let profile = str::from_utf8(&bytes).ok().and_then(default_profile);
+    let profile = decode(&bytes).ok().and_then(|text| default_profile(&text));
     profile.map(Some).ok_or(Error::Credentials(path.clone()))
 }
 

@@ -320,6 +320,22 @@ fn inventory_in_other_spellings_is_read() {
     }
 }
 
+/// Goal: credentials that PowerShell has saved reach the host as plain text.
+#[test]
+fn credentials_in_utf_16_are_read() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let text = "[default]\naws_access_key_id = a\naws_secret_access_key = b\n";
+    let saved = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+    let bytes = Vec::from_iter(saved.encode_utf16().flat_map(u16::to_le_bytes));
+    std::fs::write(&file, bytes).unwrap();
+    let inventory = single(&format!(
+        "continuous-backup: {{host: a, archive: 's3://b/p', credentials: {}}}",
+        file.path().display()
+    ));
+    let credentials = files::read_credentials(&inventory).unwrap();
+    assert_eq!(credentials.s3.as_deref(), Some(text));
+}
+
 /// Goal: each mistake in an inventory is named.
 #[test]
 fn mistakes_are_named() {

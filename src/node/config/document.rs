@@ -6,6 +6,7 @@
 use std::borrow::Cow;
 use std::fmt;
 
+use kontiki_client::text::decode;
 use serde::de::{Deserialize, DeserializeOwned, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_saphyr::{
     DuplicateKeyPolicy, Error, MessageFormatter as _, NonFiniteFloatPolicy, Spanned,
@@ -18,7 +19,7 @@ const DEPTH_MAX: usize = 16;
 const ADVICE: &[(&str, &str)] = &[
     (
         "mapping values are not allowed",
-        "a value with \": \" in it needs quotes",
+        "a value with \": \" in it needs quotes, and each key up to here needs a plain space after its colon",
     ),
     ("tab", "indent with spaces, not with tabs"),
     ("quoted scalar", "a quote before it is not closed"),
@@ -52,7 +53,7 @@ pub(super) enum Content {
 
 /// Reads `bytes`, or says what is wrong with them.
 pub(super) fn parse(bytes: &[u8]) -> Result<Node, String> {
-    let text = decode(bytes)?;
+    let text = decode(bytes).map_err(|error| error.to_string())?;
     let options = serde_saphyr::options! {
         budget: serde_saphyr::budget! { max_depth: DEPTH_MAX },
         duplicate_keys: DuplicateKeyPolicy::LastWins,
@@ -69,7 +70,7 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Node, String> {
 /// # Errors
 /// The fault and its line, for the operator.
 pub fn read_yaml<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    let text = decode(bytes)?;
+    let text = decode(bytes).map_err(|error| error.to_string())?;
     if text.trim().is_empty() {
         return Err("the file is empty".to_owned());
     }
@@ -94,52 +95,16 @@ fn described(error: &Error, source: &str) -> String {
     }
     let number = error.location().map_or(0, |location| location.line());
     let number = usize::try_from(number).unwrap_or_default();
-    // The parser reads such a key as the start of a text, and fails on a later line.
-    let earlier = source.lines().take(number).position(has_invisible_at_key);
-    let number = earlier.map_or(number, |index| index + 1);
     let reason = match source.lines().nth(number.wrapping_sub(1)) {
         Some(line) => {
-            if let Some(character) = line.chars().find(|c| is_invisible(*c)) {
-                let code = u32::from(character);
-                message = format!("it has an invisible character, U+{code:04X}: remove it").into();
-            }
-            let shown: String = line.trim().chars().take(SHOWN_CHARACTERS_MAX).collect();
-            format!("line {number}, \"{shown}\": {message}")
+            // The escapes show characters that are invisible.
+            let shown = String::from_iter(line.trim_ascii().chars().take(SHOWN_CHARACTERS_MAX));
+            format!("line {number}, {shown:?}: {message}")
         }
         None => message.into_owned(),
     };
     // Control characters could change the terminal of the operator.
     reason.replace(char::is_control, " ")
-}
-
-/// The text of a file in UTF-8, or in UTF-16 that begins with a byte-order mark.
-fn decode(bytes: &[u8]) -> Result<String, String> {
-    let utf_16 = match bytes {
-        [0xff, 0xfe, rest @ ..] => Some((rest, u16::from_le_bytes as fn([u8; 2]) -> u16)),
-        [0xfe, 0xff, rest @ ..] => Some((rest, u16::from_be_bytes as fn([u8; 2]) -> u16)),
-        _ => None,
-    };
-    if let Some((bytes, unit)) = utf_16 {
-        let (pairs, odd) = bytes.as_chunks::<2>();
-        let units: Vec<u16> = pairs.iter().map(|pair| unit(*pair)).collect();
-        let text = String::from_utf16(&units).ok().filter(|_| odd.is_empty());
-        return text.ok_or_else(|| {
-            "it has a UTF-16 byte order mark but is not valid UTF-16: save the file as UTF-8"
-                .to_owned()
-        });
-    }
-    let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
-    if bytes.contains(&0) {
-        return Err("it contains zero bytes: save the file as UTF-8".to_owned());
-    }
-    match std::str::from_utf8(bytes) {
-        Ok(text) => Ok(text.to_owned()),
-        Err(error) => {
-            let before = &bytes[..error.valid_up_to()];
-            let line = 1 + before.iter().filter(|byte| **byte == b'\n').count();
-            Err(format!("line {line} is not UTF-8: save the file as UTF-8"))
-        }
-    }
 }
 
 impl Node {
@@ -242,16 +207,4 @@ impl<'de> Visitor<'de> for RawVisitor {
         }
         Ok(Raw::Map(map))
     }
-}
-
-/// Returns whether the key of a line, or the place of the space after its colon, has an invisible character.
-fn has_invisible_at_key(line: &str) -> bool {
-    line.split_once(':').is_some_and(|(key, rest)| {
-        !key.contains('#') && (key.contains(is_invisible) || rest.starts_with(is_invisible))
-    })
-}
-
-/// Returns whether a character is invisible and no blank for YAML: no-break space, zero width space, byte-order mark.
-fn is_invisible(character: char) -> bool {
-    matches!(character, '\u{a0}' | '\u{200b}' | '\u{feff}')
 }

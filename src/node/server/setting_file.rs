@@ -6,6 +6,8 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
+use kontiki_client::text::decode;
+
 use crate::config::REPLICAS_MAX;
 use kontiki_client::permission;
 
@@ -43,8 +45,7 @@ pub fn password(path: &Path) -> Result<String, SettingFileError> {
 /// Reads the password in the file of a flag.
 pub(super) fn password_of(flag: &'static str, path: &Path) -> Result<String, SettingFileError> {
     let bytes = read(flag, path)?;
-    let password = parse_password(&bytes).map(str::to_owned);
-    password.ok_or_else(|| SettingFileError::Password {
+    parse_password(&bytes).ok_or_else(|| SettingFileError::Password {
         flag,
         path: path.to_owned(),
     })
@@ -67,20 +68,17 @@ fn parse_replicas(bytes: &[u8]) -> Option<usize> {
     (1..=REPLICAS_MAX).contains(&replicas).then_some(replicas)
 }
 
-fn parse_password(bytes: &[u8]) -> Option<&str> {
+fn parse_password(bytes: &[u8]) -> Option<String> {
     line(bytes).filter(|line| {
-        (1..=PASSWORD_BYTES_MAX).contains(&line.len()) && !line.contains(['\r', '\n', '\0'])
+        (1..=PASSWORD_BYTES_MAX).contains(&line.len()) && !line.contains(['\r', '\n'])
     })
 }
 
-/// Returns the text without the byte order mark and the final line breaks that editors add.
-fn line(bytes: &[u8]) -> Option<&str> {
+/// Returns the text without the final line breaks that editors add.
+fn line(bytes: &[u8]) -> Option<String> {
     let is_whole = (bytes.len() as u64) < FILE_BYTES_MAX;
-    let text = str::from_utf8(bytes).ok().filter(|_| is_whole)?;
-    Some(
-        text.trim_start_matches('\u{feff}')
-            .trim_end_matches(['\r', '\n']),
-    )
+    let text = decode(bytes).ok().filter(|_| is_whole)?;
+    Some(text.trim_end_matches(['\r', '\n']).to_owned())
 }
 
 #[cfg(test)]
@@ -102,11 +100,10 @@ mod tests {
     /// Goal: a password keeps its spaces, and is never empty or silently shortened.
     #[test]
     fn parses_passwords() {
-        assert_eq!(parse_password(b" a b "), Some(" a b "));
-        assert_eq!(
-            parse_password("\u{feff}\u{e9}\r\n".as_bytes()),
-            Some("\u{e9}")
-        );
+        assert_eq!(parse_password(b" a b ").as_deref(), Some(" a b "));
+        for bytes in ["\u{feff}\u{e9}\r\n".as_bytes(), b"\xff\xfe\xe9\0\r\0\n\0"] {
+            assert_eq!(parse_password(bytes).as_deref(), Some("\u{e9}"));
+        }
         assert!(parse_password(&[b'a'; 72]).is_some());
         for invalid in [&b""[..], b"\n", b"a\nb", b"a\0b\0", b"\xff", &[b'a'; 73]] {
             assert_eq!(parse_password(invalid), None, "{invalid:?}");

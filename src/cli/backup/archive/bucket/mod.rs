@@ -14,6 +14,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use kontiki_client::text::decode;
 use kontiki_client::tls::{ClientFiles, TlsError};
 use kontiki_client::{NEVER, Retry, TICK, now};
 use md5::{Digest, Md5};
@@ -379,7 +380,7 @@ impl Bucket {
             return Credentials::from_env().ok_or(BucketError::NoCredentials);
         };
         let profile = variable("AWS_PROFILE").unwrap_or_else(|| "default".to_owned());
-        match std::fs::read_to_string(&path) {
+        match std::fs::read(&path).and_then(|bytes| decode(&bytes).map_err(io::Error::other)) {
             Ok(text) => {
                 parse_profile(&text, &profile).ok_or(BucketError::Profile { path, profile })
             }
@@ -444,7 +445,7 @@ fn split(target: &str) -> Option<(String, String)> {
 fn parse_profile(text: &str, profile: &str) -> Option<Credentials> {
     let value = |wanted: &str| {
         let mut section = "";
-        let mut lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+        let mut lines = text.lines().map(str::trim);
         lines.find_map(|line| {
             if let Some((name, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
                 section = name.trim();
