@@ -13,6 +13,8 @@ pub mod flags;
 pub mod metrics;
 pub mod mounts;
 pub mod permission;
+pub mod shell;
+pub mod ssh;
 pub mod text;
 pub mod tls;
 

@@ -1,5 +1,6 @@
 //! Checks of new settings against a host and its data, made before any member stops. No I/O.
 
+use kontiki_client::shell::quote;
 use kontiki_engine::base::advice::{Advice, Latencies, RETRANSMISSION_MS_SHORT};
 use kontiki_engine::base::limits::QUOTA_BYTES_DEFAULT;
 use kontiki_etcd::api::pb::kontiki::TimeoutsResponse;
@@ -12,7 +13,6 @@ use super::inventory::{Host, Inventory};
 use super::outputs;
 use super::plan::Facts;
 use super::report::{Report, unit_settings};
-use crate::terminal::shell::quote;
 
 const QUOTA: &str = "quota-backend-bytes";
 const ELECTION: &str = "election-timeout";

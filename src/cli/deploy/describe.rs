@@ -1,11 +1,11 @@
 //! The inventory as JSON, for `kontiki-load benchmark` of the same version. Touches no host, and prints no secret.
 
+use kontiki_client::shell::quote;
 use kontiki_client::tls::ClientFiles;
 use serde_json::{Value, json};
 
 use super::files::DROP_IN_PATH;
 use super::inventory::{Host, Inventory};
-use crate::terminal::shell::quote;
 
 const DATA_DISK: &str = "/var/lib/kontiki";
 

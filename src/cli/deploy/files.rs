@@ -5,6 +5,7 @@ use std::io;
 use std::path::Path;
 
 use aws_lc_rs::digest::SHA256;
+use kontiki_client::shell::quote;
 use kontiki_client::text::decode;
 use kontiki_engine::base::limits::CONFIG_FILE_SIZE_BYTES_MAX;
 use kontiki_node::server::read_root_password;
@@ -15,7 +16,6 @@ use super::follower::CREDENTIALS_PATH;
 use super::inventory::{Backup, Host, Inventory, LOG_LINK_PATH, ROOT_PASSWORD_PATH};
 use crate::backup::archive::default_profile;
 use crate::terminal::read_at_most;
-use crate::terminal::shell::quote;
 
 /// Path of the unit with the flags of the member.
 pub(super) const DROP_IN_PATH: &str = "/etc/systemd/system/kontiki.service.d/deploy.conf";

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
 use clap::Args as _;
+use kontiki_client::shell::quote;
 use serde::Deserialize;
 
 use super::inventory::{Fault, Inventory, READ_ONLY_PATHS, check_line, check_name};
 use crate::backup::archive::{BucketError, locate};
-use crate::terminal::shell::quote;
 
 /// Path of the S3 credentials on the host.
 pub(super) const CREDENTIALS_PATH: &str = "/etc/kontiki/s3-credentials";

@@ -5,6 +5,7 @@
 
 use clap::Parser as _;
 use kontiki_client::at_all;
+use kontiki_client::shell::quote;
 
 use super::certificates::LOOPBACK_HOSTS;
 use super::error::Error;
@@ -17,7 +18,6 @@ use crate::gateway::{LISTEN_ADDRESS_DEFAULT, Start};
 use crate::terminal::failure::error_text;
 use crate::terminal::output::say;
 use crate::terminal::progress;
-use crate::terminal::shell::quote;
 
 const FUNCTIONS: &str = include_str!("gateway.sh");
 const UNIT: &str = include_str!("../../../tools/deploy/kontiki-gateway.service");

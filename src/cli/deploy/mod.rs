@@ -47,12 +47,12 @@ use certificates::Certificates;
 use cluster::{Cluster, Writes};
 use error::Error;
 use inventory::Inventory;
+use kontiki_client::shell;
 use kontiki_client::tls::ClientFiles;
 use rounds::{converge, replace_ca, replace_cluster, rotate};
 use steps::Deployment;
 
 use crate::terminal::output::{WriteOut, say};
-use crate::terminal::shell;
 
 #[derive(clap::Parser)]
 pub(crate) struct Arguments {

@@ -11,6 +11,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use kontiki_client::clock;
+use kontiki_client::shell::quote;
 use kontiki_etcd::backup::digest::FileDigest;
 use kontiki_node::server::{RestoreError, check_backup};
 
@@ -24,7 +25,6 @@ use super::survey::State;
 use super::{checks, files};
 use crate::terminal::output::say;
 use crate::terminal::progress;
-use crate::terminal::shell::quote;
 
 /// Least rise of the revision, so that clients never see two states of one revision.
 const REVISION_BUMP: i64 = 1_000_000_000;

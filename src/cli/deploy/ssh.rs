@@ -5,10 +5,11 @@
 use std::io::{self, Read};
 use std::process::Stdio;
 
+use kontiki_client::shell::quote;
+
 use super::error::Error;
 use super::inventory::Host;
 use super::logins::{EXIT_SSH, Logins};
-use crate::terminal::shell::quote;
 
 const FUNCTIONS: &str = concat!(include_str!("schedule.sh"), include_str!("host.sh"));
 /// Longest script. A start may have to read a long log.

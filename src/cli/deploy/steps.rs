@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kontiki_client::shell::quote;
 use kontiki_client::{Retry, now};
 
 use super::certificates::Certificates;
@@ -21,7 +22,6 @@ use super::survey::{Health, State};
 use crate::backup::follow::READY_STATUS;
 use crate::terminal::output::say;
 use crate::terminal::progress;
-use crate::terminal::shell::quote;
 
 /// Interval between status checks of the continuous backup.
 const FOLLOWER_PAUSE: Duration = Duration::from_secs(1);

@@ -4,6 +4,7 @@ use kontiki_client::advice::absence::Absence;
 use kontiki_client::advice::findings::missing_data;
 use kontiki_client::at_all;
 use kontiki_client::metrics::Metrics;
+use kontiki_client::shell::quote;
 use kontiki_etcd::api::pb::etcdserverpb::StatusResponse;
 use kontiki_etcd::api::pb::kontiki::TimeoutsResponse;
 
@@ -15,7 +16,6 @@ use super::report::Report;
 use super::steps::Deployment;
 use super::{checks, differences, layout};
 use crate::terminal::progress;
-use crate::terminal::shell::quote;
 
 /// Result of the survey of one host.
 pub(super) struct State<'a> {

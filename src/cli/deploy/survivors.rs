@@ -2,6 +2,8 @@
 
 use std::cmp::Reverse;
 
+use kontiki_client::shell::quote;
+
 use super::error::Error;
 use super::inventory::Host;
 use super::outputs::{self, LogEnd};
@@ -9,7 +11,6 @@ use super::report::Report;
 use super::steps::Deployment;
 use super::survey::State;
 use crate::terminal::output::say;
-use crate::terminal::shell::quote;
 
 /// Backup that may have the survivor's history.
 struct FoundBackup {

@@ -3,7 +3,6 @@
 pub(crate) mod failure;
 pub(crate) mod output;
 pub(crate) mod progress;
-pub(crate) mod shell;
 
 use std::io::{self, BufRead as _, IsTerminal as _, Read, Write as _};
 use std::process::Command;

@@ -6,7 +6,7 @@
 //! compare                              kontiki beside etcd, in alternating runs
 //! elections  failover  slow            spurious elections; failed members; a slow follower
 //! experiment cluster                   common flags, result and report of these three; servers under control
-//! generators ssh                       load from other hosts; scripts there
+//! generators                           load from other hosts
 //! run                                  one run of load from start to result
 //! report     progress                  text, HTML, CSV and HdrHistogram logs; the time left
 //! shape      workload                  start times of operations; their choice and bytes
@@ -42,7 +42,6 @@ pub mod result;
 pub mod run;
 pub mod shape;
 pub mod slow;
-mod ssh;
 pub mod wire;
 pub mod workload;
 

@@ -14,6 +14,7 @@ use kontiki_client::Client;
 use kontiki_client::clock::{Clock, pause};
 use kontiki_client::metrics::Metrics;
 use kontiki_client::permission;
+use kontiki_client::shell::quote_if_needed;
 use kontiki_client::tls::TlsError;
 use kontiki_datadir::private;
 use kontiki_datadir::self_signed;
@@ -26,7 +27,6 @@ pub use self::plan::{LOCAL_MEMBERS_MAX, LocalCluster, LocalMember, LocalShape};
 use self::processes::{Process, Processes};
 use crate::member;
 use crate::terminal::output::say;
-use crate::terminal::shell::quote_if_needed;
 
 /// File beside the members' directories that holds the [`LocalShape`].
 const SHAPE_FILE: &str = "cluster.json";

@@ -5,12 +5,12 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use kontiki_client::ssh::{self, AS_ROOT, EXIT_SSH};
 use serde::Deserialize;
 
 use crate::connect::ConnectFlags;
 use crate::generators::Place;
 use crate::report::runs::command as quoted;
-use crate::ssh::{self, AS_ROOT, EXIT_SSH};
 
 /// Lines of a script that tell its outcome, whatever a login shell has printed.
 const IS_MEMBER: &str = "kontiki-load: member";

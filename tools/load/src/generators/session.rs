@@ -11,9 +11,10 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process_group};
 
+use kontiki_client::ssh::{self, EXIT_SSH};
+
 use super::protocol::{self, BEAT_INTERVAL, GREETING, Notice, Order, RoundTrips, SILENCE_MAX};
 use crate::report::runs::command as quoted;
-use crate::ssh::{self, EXIT_SSH};
 
 /// Longest time from the start of ssh to the generator's first line.
 const LOGIN_TIME_MAX: Duration = Duration::from_secs(60);

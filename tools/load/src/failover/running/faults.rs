@@ -6,12 +6,13 @@ use std::collections::BTreeMap;
 use std::process::Command;
 use std::time::Duration;
 
+use kontiki_client::ssh;
+
 use super::Guard;
 use crate::failover::Fault;
 use crate::flags::Failure;
 use crate::report::runs::command as quoted;
 use crate::run::Reached;
-use crate::ssh;
 
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Running cluster")]

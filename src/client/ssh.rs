@@ -5,12 +5,12 @@ use std::process::Command;
 /// Placed after the user's options, because ssh takes the first value of each.
 const OPTIONS: &str = "-T -oBatchMode=yes -oConnectTimeout=15 -oServerAliveInterval=15";
 /// Exit code of ssh for its own errors.
-pub(crate) const EXIT_SSH: i32 = 255;
+pub const EXIT_SSH: i32 = 255;
 /// Begin of a command that is to run as root.
-pub(crate) const AS_ROOT: &str = "exec $([ $(id -u) = 0 ] || echo sudo -n)";
+pub const AS_ROOT: &str = "exec $([ $(id -u) = 0 ] || echo sudo -n)";
 
 /// Returns a command that runs `script` with sh on `host`. `ssh` is a line for a shell, such as `ssh -l admin`.
-pub(crate) fn command(ssh: &str, host: &str, script: &str) -> Command {
+pub fn command(ssh: &str, host: &str, script: &str) -> Command {
     let mut command = Command::new("sh");
     let line = format!("{ssh} {OPTIONS} -- \"$@\"");
     command.args(["-c", &line, "ssh", host, &for_any_shell(script)]);

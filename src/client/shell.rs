@@ -3,19 +3,19 @@
 use std::path::Path;
 
 /// Makes a text one word of a shell.
-pub(crate) fn quote(text: &str) -> String {
+pub fn quote(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 /// Like [`quote`], for a path, which need not be UTF-8.
-pub(crate) fn quote_path(path: &Path) -> String {
+pub fn quote_path(path: &Path) -> String {
     let bytes = path.as_os_str().as_encoded_bytes();
     path.to_str()
         .map_or_else(|| format!("$'{}'", bytes.escape_ascii()), quote)
 }
 
 /// Like [`quote_path`], but leaves a word without special characters as it is, so that people can read it.
-pub(crate) fn quote_if_needed(word: impl AsRef<Path>) -> String {
+pub fn quote_if_needed(word: impl AsRef<Path>) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:,=@+".contains(&byte);
     match word.as_ref().to_str() {
         Some(text) if !text.is_empty() && text.bytes().all(is_plain) => text.to_owned(),
