@@ -2,25 +2,24 @@
 
 use std::path::Path;
 
-/// Makes a text one word of a shell.
+/// Makes a text one word of a shell. A text without special characters stays as it is.
 pub fn quote(text: &str) -> String {
-    format!("'{}'", text.replace('\'', r"'\''"))
+    join([text])
 }
 
-/// Like [`quote`], for a path, which need not be UTF-8.
-pub fn quote_path(path: &Path) -> String {
-    let bytes = path.as_os_str().as_encoded_bytes();
-    path.to_str()
-        .map_or_else(|| format!("$'{}'", bytes.escape_ascii()), quote)
+/// Returns a command line with these words. A shell drops zero bytes.
+pub fn join(words: impl IntoIterator<Item: AsRef<str>>) -> String {
+    let words = Vec::from_iter(words);
+    let quoter = shlex::Quoter::new().allow_nul(true);
+    let line = quoter.join(words.iter().map(AsRef::as_ref));
+    line.expect("only a zero byte is an error")
 }
 
-/// Like [`quote_path`], but leaves a word without special characters as it is, so that people can read it.
-pub fn quote_if_needed(word: impl AsRef<Path>) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:,=@+".contains(&byte);
-    match word.as_ref().to_str() {
-        Some(text) if !text.is_empty() && text.bytes().all(is_plain) => text.to_owned(),
-        _ => quote_path(word.as_ref()),
-    }
+/// Like [`quote`]. A path that is not UTF-8 gets the escapes of bash, so that people can copy it from a terminal.
+pub fn quote_path(path: impl AsRef<Path>) -> String {
+    let path = path.as_ref().as_os_str();
+    let escaped = || format!("$'{}'", path.as_encoded_bytes().escape_ascii());
+    path.to_str().map_or_else(escaped, quote)
 }
 
 #[cfg(test)]
@@ -34,11 +33,8 @@ mod tests {
     /// Goal: a shell reads the same bytes back.
     #[test]
     fn quoted_paths() {
-        for bytes in [&b"/a'b $c"[..], b"/caf\xe9e'\\ $c"] {
-            let line = format!(
-                "printf %s {}",
-                quote_path(OsStr::from_bytes(bytes).as_ref())
-            );
+        for bytes in [&b""[..], b"/a'b $c", b"~\"`a`\\!\n*", b"/caf\xe9e'\\ $c"] {
+            let line = format!("printf %s {}", quote_path(OsStr::from_bytes(bytes)));
             let output = Command::new("bash").args(["-c", &line]).output();
             assert_eq!(output.expect("a shell").stdout, bytes);
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
 use clap::Args as _;
-use kontiki_client::shell::quote;
+use kontiki_client::shell::join;
 use serde::Deserialize;
 
 use super::inventory::{Fault, Inventory, READ_ONLY_PATHS, check_line, check_name};
@@ -48,8 +48,7 @@ impl Follower {
     pub(super) fn list_call(&self, inventory: &Inventory) -> String {
         let mut words = self.arguments(inventory);
         words.retain(|word| *word == self.archive || word.starts_with("--s3-"));
-        let words: Vec<String> = words.iter().map(|word| quote(word)).collect();
-        format!("list_archive {}", words.join(" "))
+        format!("list_archive {}", join(words))
     }
 
     /// Returns the archive's path, unless it is in a bucket.

@@ -5,7 +5,7 @@
 
 use clap::Parser as _;
 use kontiki_client::at_all;
-use kontiki_client::shell::quote;
+use kontiki_client::shell::{join, quote};
 
 use super::certificates::LOOPBACK_HOSTS;
 use super::error::Error;
@@ -312,10 +312,7 @@ impl<'a> Client<'a> {
             .get("endpoints")
             .into_iter()
             .flat_map(|list| list.split(','));
-        let call = format!(
-            "{FUNCTIONS}find_members {}",
-            Vec::from_iter(urls.map(quote)).join(" ")
-        );
+        let call = format!("{FUNCTIONS}find_members {}", join(urls));
         let report = Report(self.deployment.ssh(self.host).run(&call)?);
         Ok(report.values("reached").map(String::from).collect())
     }
@@ -420,8 +417,7 @@ impl<'a> Client<'a> {
                 .ssh(self.host)
                 .feed(&call, package.as_slice())?;
         }
-        let words = Vec::from_iter(arguments.iter().map(|word| quote(word)));
-        let mut calls = vec![format!("check_program {}", words.join(" "))];
+        let mut calls = vec![format!("check_program {}", join(arguments))];
         calls.extend(
             files
                 .iter()

@@ -11,7 +11,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use kontiki_client::clock;
-use kontiki_client::shell::quote;
+use kontiki_client::shell::{join, quote};
 use kontiki_etcd::backup::digest::FileDigest;
 use kontiki_node::server::{RestoreError, check_backup};
 
@@ -169,10 +169,7 @@ impl Deployment<'_> {
             ),
             format!("--bump-revision={}", REVISION_BUMP + seen.unwrap_or(0)),
         ];
-        let report = Report(ssh.run(&format!(
-            "restore {}",
-            flags.map(|flag| quote(&flag)).join(" ")
-        ))?);
+        let report = Report(ssh.run(&format!("restore {}", join(flags)))?);
         for line in report
             .0
             .lines()

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kontiki_client::shell::quote;
+use kontiki_client::shell::{join, quote};
 use kontiki_client::{Retry, now};
 
 use super::certificates::Certificates;
@@ -153,14 +153,8 @@ impl Deployment<'_> {
                 self.package.as_slice(),
             )?;
         }
-        let flags: Vec<String> = self
-            .inventory
-            .flags(host)
-            .iter()
-            .map(|flag| quote(flag))
-            .collect();
-        ssh.run(&format!("check_program {}", flags.join(" ")))
-            .map(drop)
+        let flags = join(self.inventory.flags(host));
+        ssh.run(&format!("check_program {flags}")).map(drop)
     }
 
     fn install(&self, state: &State) -> Result<(), Error> {

@@ -14,7 +14,7 @@ use kontiki_client::Client;
 use kontiki_client::clock::{Clock, pause};
 use kontiki_client::metrics::Metrics;
 use kontiki_client::permission;
-use kontiki_client::shell::quote_if_needed;
+use kontiki_client::shell::quote_path;
 use kontiki_client::tls::TlsError;
 use kontiki_datadir::private;
 use kontiki_datadir::self_signed;
@@ -177,7 +177,7 @@ fn print_endpoints(members: &[Process], access: &ClientAccess) {
     let ca_file = access.files.ca_file.as_deref();
     let endpoints: Vec<&str> = members.iter().map(|one| &*one.plan.endpoint).collect();
     let mut flags = format!("--endpoints {}", endpoints.join(","));
-    flags.extend(ca_file.map(|path| format!(" --cacert {}", quote_if_needed(path))));
+    flags.extend(ca_file.map(|path| format!(" --cacert {}", quote_path(path))));
     say!("kontiki ctl {flags} put greeting hello");
     say!("etcdctl {flags} endpoint status -w table");
 }
@@ -191,12 +191,12 @@ fn supervise(members: &mut Processes, count: usize) -> Result<(), LocalClusterEr
             Some((member, status)) if members.is_stopping() => say!("{member} exited: {status}"),
             Some((member, status)) => {
                 ended += 1;
-                let words = Vec::from_iter(member.plan.words.iter().map(quote_if_needed));
+                let words = Vec::from_iter(member.plan.words.iter().map(quote_path));
                 say!(
                     "{member} exited unexpectedly: {status}; the other members keep running{}\n\
                      to start it again: {} {}",
                     member.last_log_lines(),
-                    quote_if_needed(&members.program),
+                    quote_path(&members.program),
                     words.join(" ")
                 );
             }

@@ -5,12 +5,12 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use kontiki_client::shell::{join, quote};
 use kontiki_client::ssh::{self, AS_ROOT, EXIT_SSH};
 use serde::Deserialize;
 
 use crate::connect::ConnectFlags;
 use crate::generators::Place;
-use crate::report::runs::command as quoted;
 
 /// Lines of a script that tell its outcome, whatever a login shell has printed.
 const IS_MEMBER: &str = "kontiki-load: member";
@@ -55,7 +55,7 @@ impl Site {
         let mut command = Command::new(kontiki);
         command.args(["deploy", "--describe", "--"]).arg(inventory);
         let mut site: Site = json_of(&mut command)?;
-        site.ssh = quoted(&[&["ssh".to_owned()], &site.ssh_options[..]].concat());
+        site.ssh = format!("ssh {}", join(&site.ssh_options));
         Ok(site)
     }
 
@@ -80,7 +80,7 @@ impl Site {
             check,
             ..
         } = member;
-        let disks = quoted(&member.disks);
+        let disks = join(&member.disks);
         // Preflight fails on an unfit host, and says why.
         let script = format!(
             "{check} || {{ echo {IS_OTHER}; exit; }}
@@ -93,7 +93,7 @@ impl Site {
         );
         let script = format!(
             "{AS_ROOT} timeout {SCRIPT_SECONDS_MAX} sh -c {}",
-            quoted(&[script])
+            quote(&script)
         );
         // With its own group, Ctrl-C lets the script end, and does not leave it behind.
         let mut command = ssh::command(&self.ssh, destination, &script);

@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process_group};
 
+use kontiki_client::shell::quote;
 use kontiki_client::ssh::{self, EXIT_SSH};
 
 use super::protocol::{self, BEAT_INTERVAL, GREETING, Notice, Order, RoundTrips, SILENCE_MAX};
-use crate::report::runs::command as quoted;
 
 /// Longest time from the start of ssh to the generator's first line.
 const LOGIN_TIME_MAX: Duration = Duration::from_secs(60);
@@ -102,7 +102,7 @@ impl Session {
                 destination,
                 program,
             } => {
-                let script = format!("exec {} generate", quoted(&[program.to_owned()]));
+                let script = format!("exec {} generate", quote(program));
                 ssh::command(ssh, destination, &script)
             }
         };

@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use std::process::Command;
 use std::time::Duration;
 
+use kontiki_client::shell::{join, quote};
 use kontiki_client::ssh;
 
 use super::Guard;
 use crate::failover::Fault;
 use crate::flags::Failure;
-use crate::report::runs::command as quoted;
 use crate::run::Reached;
 
 #[derive(Clone, Debug, clap::Args)]
@@ -110,10 +110,7 @@ impl FaultFlags {
     }
 
     fn systemctl(&self, verb: &str) -> String {
-        format!(
-            "systemctl {verb} -- {}",
-            quoted(std::slice::from_ref(&self.unit))
-        )
+        format!("systemctl {verb} -- {}", quote(&self.unit))
     }
 
     fn start(&self, member: &Reached, arguments: &[String]) -> Result<Guard, Failure> {
@@ -126,7 +123,7 @@ impl FaultFlags {
             }
             Some(ssh) => {
                 let destination = self.destinations.get(&member.name).map_or(host, |it| it);
-                let script = format!("{} sh {}", ssh::AS_ROOT, quoted(arguments));
+                let script = format!("{} sh {}", ssh::AS_ROOT, join(arguments));
                 ssh::command(ssh, destination, &script)
             }
         };
