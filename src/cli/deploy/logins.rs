@@ -11,20 +11,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, PoisonError};
 
+use kontiki_client::ssh::{EXIT_SSH, with_destination};
 use tempfile::TempDir;
 
 use super::error::Error;
 use super::inventory::{Host, Inventory};
 
-/// Exit code of ssh for its own errors.
-pub(super) const EXIT_SSH: i32 = 255;
-/// Placed after the options of the inventory, because ssh takes the first value of each.
-const DEFAULT_OPTIONS: [&str; 4] = [
-    "-T",
-    "-oBatchMode=yes",
-    "-oConnectTimeout=15",
-    "-oServerAliveInterval=15",
-];
 /// Line that a login prints once it can be shared.
 const READY: &str = "kontiki-deploy-ready";
 /// Output that a login shell may print before that line.
@@ -134,12 +126,8 @@ impl<'a> Logins<'a> {
 
     fn ssh(&self, host: &Host, options: &[&str]) -> Command {
         let mut command = Command::new("ssh");
-        command
-            .args(self.options)
-            .args(DEFAULT_OPTIONS)
-            .args(options)
-            .args(["--", &host.destination()]);
-        command
+        command.args(self.options).args(options);
+        with_destination(command, &host.destination())
     }
 }
 

@@ -6,10 +6,11 @@ use std::io::{self, Read};
 use std::process::Stdio;
 
 use kontiki_client::shell::quote;
+use kontiki_client::ssh::{AS_ROOT, EXIT_SSH, for_any_shell};
 
 use super::error::Error;
 use super::inventory::Host;
-use super::logins::{EXIT_SSH, Logins};
+use super::logins::Logins;
 
 const FUNCTIONS: &str = concat!(include_str!("schedule.sh"), include_str!("host.sh"));
 /// Longest script. A start may have to read a long log.
@@ -44,14 +45,11 @@ impl Ssh<'_> {
     }
 
     fn shell(&self, arguments: &str, mut input: impl Read + Send) -> Result<String, Error> {
-        // The login shell may be tcsh or fish. So this is one quoted line without `!` and backslashes.
-        let command = format!(
-            "sh -c 'exec $([ $(id -u) = 0 ] || echo sudo -n) timeout {SCRIPT_SECONDS_MAX} sh {arguments}'"
-        );
+        let script = format!("{AS_ROOT} timeout {SCRIPT_SECONDS_MAX} sh {arguments}");
         let mut child = self
             .logins
             .command(self.host)?
-            .arg(command)
+            .arg(for_any_shell(&script))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
