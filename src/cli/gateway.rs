@@ -10,7 +10,7 @@ use std::time::Duration;
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use kontiki_client::dial::dns::look_up_srv;
 use kontiki_client::dial::hosts;
-use kontiki_client::flags::listed;
+use kontiki_client::flags::{listed, parse_endpoint};
 use kontiki_client::tls::ClientFiles;
 use kontiki_engine::base::url::Url;
 use kontiki_gateway::{ADDRESSES_MAX, Settings};
@@ -152,7 +152,7 @@ impl Start {
 
     fn listed(&self) -> Result<Vec<Url>, String> {
         let parse = |text: &String| {
-            Url::parse_endpoint(text.trim_end_matches('/'), self.has_tls_files()).map_err(|_| {
+            parse_endpoint(text, self.has_tls_files()).map_err(|_| {
                 format!("--endpoints: {text:?} is not valid; use host:port, http://host:port or https://host:port")
             })
         };

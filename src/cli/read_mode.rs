@@ -6,6 +6,7 @@ use std::io::{self, IsTerminal as _};
 use std::path::Path;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
+use kontiki_client::flags::parse_endpoint;
 use kontiki_client::{self as client, Client, ClientError, Settings};
 use kontiki_engine::base::limits::CLIENT_CALL_TIME_MAX;
 use kontiki_engine::raft::ReadMode;
@@ -133,12 +134,10 @@ impl ReadModeCommand {
             .into());
         }
         let parse = |text: &String| {
-            Url::parse_endpoint(text.trim_end_matches('/'), is_secure).map_err(|fault| {
-                ConfigError::Url {
-                    place: Place::Flag("endpoints"),
-                    url: text.to_owned(),
-                    fault,
-                }
+            parse_endpoint(text, is_secure).map_err(|fault| ConfigError::Url {
+                place: Place::Flag("endpoints"),
+                url: text.to_owned(),
+                fault,
             })
         };
         Ok(listed.iter().map(parse).collect::<Result<_, _>>()?)

@@ -19,6 +19,7 @@ use rustls::ClientConfig;
 
 use crate::calls::Unary;
 use crate::dialer::Dialer;
+use crate::flags::parse_endpoint;
 use crate::tls::access::{ClientAccess, Login};
 use crate::{
     CallError, Channel, ChannelSettings, ClientError, KeepAlive, NEVER, Request, Retry, TICK, now,
@@ -568,8 +569,7 @@ fn endpoint(name: &str, prefers_tls: bool) -> Outcome<(String, Url)> {
                 file.strip_prefix("//").unwrap_or(file)
             ))
         }
-        Some(("", port)) => Url::parse_endpoint(&format!("localhost:{port}"), prefers_tls),
-        _ => Url::parse_endpoint(name.trim_end_matches('/'), prefers_tls),
+        _ => parse_endpoint(name, prefers_tls),
     };
     let name = name.to_owned();
     match url {

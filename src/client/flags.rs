@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use clap::builder::BoolishValueParser;
+use kontiki_engine::base::url::{Url, UrlFault};
 
 use crate::dial::dns::look_up_srv;
 use crate::tls::ClientFiles;
@@ -160,6 +161,17 @@ pub fn listed(values: &[String]) -> Vec<String> {
     }
 }
 
+/// Parses a TCP endpoint. Without a scheme, `prefers_tls` chooses it. A port alone is on this machine.
+pub fn parse_endpoint(text: &str, prefers_tls: bool) -> Result<Url, UrlFault> {
+    let text = text.trim().trim_end_matches('/');
+    let host = if text.starts_with(':') {
+        "localhost"
+    } else {
+        ""
+    };
+    Url::parse_endpoint(&format!("{host}{text}"), prefers_tls)
+}
+
 /// Returns a variable of the environment. An empty variable counts as missing.
 #[must_use]
 pub fn variable(name: &str) -> Option<OsString> {
@@ -188,5 +200,25 @@ fn plain_endpoint(text: &str) -> String {
         // The output names an endpoint as it was typed, if the client accepts that.
         _ if rest.trim_end_matches('/') == address => text.to_owned(),
         _ => format!("{scheme}{address}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: each program reads these forms as etcdctl does, and none takes a URL with a password.
+    #[test]
+    fn parses_endpoints() {
+        for (text, prefers_tls, expected) in [
+            ("a:1", false, Some("http://a:1")),
+            (" http://a:1/ ", true, Some("http://a:1")),
+            (":1", true, Some("https://localhost:1")),
+            ("http://user:secret@a:1", false, None),
+            ("", false, None),
+        ] {
+            let url = parse_endpoint(text, prefers_tls).ok();
+            assert_eq!(url.as_ref().map(Url::as_str), expected, "{text}");
+        }
     }
 }

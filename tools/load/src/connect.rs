@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::Command;
 
-use kontiki_client::flags::{ClusterFlags, FlagError, variable};
+use kontiki_client::flags::{ClusterFlags, FlagError, parse_endpoint, variable};
 use kontiki_client::tls::access::Login;
 
 use crate::flags::Failure;
@@ -135,7 +135,7 @@ pub(crate) fn endpoint(text: &str) -> Result<String, String> {
 }
 
 pub(crate) fn parse(text: &str, prefers_tls: bool) -> Result<Endpoint, String> {
-    Endpoint::parse_endpoint(text.trim().trim_end_matches('/'), prefers_tls)
+    parse_endpoint(text, prefers_tls)
         .map_err(|_| format!("{text:?} is not an endpoint such as http://127.0.0.1:2379"))
 }
 
