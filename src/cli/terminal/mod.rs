@@ -4,11 +4,11 @@ pub(crate) mod failure;
 pub(crate) mod output;
 pub(crate) mod progress;
 
-use std::io::{self, BufRead as _, IsTerminal as _, Read, Write as _};
-use std::process::Command;
+use std::io::{self, BufRead as _, Read, Write as _};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use self::failure::{EXIT_INPUT, Failure, Outcome};
@@ -101,17 +101,15 @@ fn read_until_newline() -> Outcome<Vec<u8>> {
     Ok(line)
 }
 
+/// Does nothing unless the input is a terminal.
 fn set_echo(is_on: bool) -> Outcome {
-    let setting = if is_on { "echo" } else { "-echo" };
-    if io::stdin().is_terminal()
-        && !Command::new("stty")
-            .arg(setting)
-            .status()
-            .is_ok_and(|status| status.success())
-    {
-        return Err(Failure::error(
-            "cannot hide the password, because stty has failed: give it by a flag or a pipe",
-        ));
-    }
-    Ok(())
+    let Ok(mut modes) = tcgetattr(io::stdin()) else {
+        return Ok(());
+    };
+    modes.local_modes.set(LocalModes::ECHO, is_on);
+    tcsetattr(io::stdin(), OptionalActions::Now, &modes).map_err(|error| {
+        Failure::error(format!(
+            "cannot hide the password: {error}; use a flag or a pipe"
+        ))
+    })
 }
