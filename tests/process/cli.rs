@@ -321,6 +321,7 @@ fn progress_on_a_terminal() {
     ] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_kontiki"));
         command.env_clear().current_dir(&home).args(line.split(' '));
+        command.env("TERM", "xterm");
         let piped = command.output().expect("it starts").stderr;
         let piped = String::from_utf8_lossy(&piped);
         assert!(!piped.contains(['\r', '\x1b']), "{piped:?}");
@@ -335,7 +336,7 @@ fn progress_on_a_terminal() {
         let read = BufReader::new(terminal).read_until(b'$', &mut shown);
         read.expect("the echo");
         let shown = String::from_utf8_lossy(&shown);
-        let (progress, last) = shown.rsplit_once("^[[K").expect(&line);
+        let (progress, last) = shown.rsplit_once("^[[2K").expect(&line);
         assert!(progress.contains(status), "{shown}");
         assert!(!last.contains("^["), "{shown}");
         assert!(

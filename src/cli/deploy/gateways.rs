@@ -73,10 +73,9 @@ pub(super) fn confirm_loss(deployment: &Deployment) -> Result<(), Error> {
             Err(error) => Err(Error::LossUnconfirmed(host.name.clone(), error.into())),
         }
     };
-    progress::show(
-        || "asking the gateways".into(),
-        || at_all(&deployment.inventory.clients, confirm).collect(),
-    )
+    progress::show("asking the gateways", || {
+        at_all(&deployment.inventory.clients, confirm).collect()
+    })
 }
 
 /// Prints the step of each client host, and performs it with `--apply`. A failed step stops the run, so that a bad package

@@ -65,7 +65,7 @@ impl Backup {
         };
         let check = || ssh.run(&format!("check_backup {}", quote(path)));
         let report = Report(progress::show(
-            || format!("checking the backup on {name}"),
+            &format!("checking the backup on {name}"),
             check,
         )?);
         Ok(Backup {

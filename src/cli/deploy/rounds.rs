@@ -236,7 +236,7 @@ fn execute(
     for (number, &(host, step)) in (1..).zip(&plan.steps) {
         say!("{number:2}/{count} {}: {}", host.name, step.description());
         if arguments.apply {
-            let status = || format!("step {number} of {count} on {}", host.name);
+            let status = &format!("step {number} of {count} on {}", host.name);
             progress::show(status, || deployment.perform(states, host, step))?;
         }
     }

@@ -212,7 +212,7 @@ impl Deployment<'_> {
             return Ok(());
         };
         let mut retry = Retry::every(FOLLOWER_PAUSE).until(now() + self.cluster.patience);
-        let status = || format!("waiting for the continuous backup on {}", host.name);
+        let status = &format!("waiting for the continuous backup on {}", host.name);
         progress::show(status, || {
             loop {
                 let report = self.ssh(host).run("follower_status")?;

@@ -52,7 +52,7 @@ impl<'a> Deployment<'a> {
             let states = at_all(&self.inventory.hosts, |host| self.survey_host(host));
             states.collect::<Result<Vec<_>, _>>()
         };
-        let states = progress::show(|| "surveying the hosts".into(), survey)?;
+        let states = progress::show("surveying the hosts", survey)?;
         if self.replaces_ca {
             // Without its CA, only the data shows that a host is of this cluster.
             checks::same_cluster(states.iter().map(|state| (state.host, &state.report)))?;

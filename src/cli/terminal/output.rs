@@ -31,15 +31,13 @@ pub(crate) use say;
 
 /// Prints to standard output. Ignores errors, because a reader such as `head` may close early.
 pub(crate) fn print(text: &str) -> ExitCode {
-    let _hidden = progress::hide();
-    let _ = io::stdout().write_all(text.as_bytes());
+    let _ = progress::LINE.suspend(|| io::stdout().write_all(text.as_bytes()));
     ExitCode::SUCCESS
 }
 
 /// Prints a line to standard error. Ignores errors: a full or closed log must not end a backup or a cut-over.
 pub(crate) fn print_error(line: impl Display) {
-    let _hidden = progress::hide();
-    let _ = writeln!(io::stderr(), "{line}");
+    let _ = progress::LINE.suspend(|| writeln!(io::stderr(), "{line}"));
 }
 
 /// Reports an error on standard error and to systemd.

@@ -1,67 +1,49 @@
 //! One line of progress for long commands, on standard error. Prints nothing unless that is a terminal.
 
-use std::io::{self, IsTerminal as _, Write as _};
-use std::sync::mpsc::{RecvTimeoutError, sync_channel};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::fmt::Write;
+use std::sync::LazyLock;
 use std::time::Duration;
 
-use kontiki_client::clock::Clock;
+use indicatif::{ProgressBar, ProgressState, ProgressStyle};
 
 const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
-/// Moves the cursor to the first column, and erases the line.
-const ERASE: &str = "\r\x1b[K";
-/// Turn line wrapping off and on. A wrapped line could not be erased.
-const WRAP: (&str, &str) = ("\x1b[?7l", "\x1b[?7h");
 
-/// Whether the line is on the screen.
-static IS_SHOWN: Mutex<bool> = Mutex::new(false);
+/// The line, which is blank between two calls of [`show`]. Other output must suspend it.
+pub(crate) static LINE: LazyLock<ProgressBar> = LazyLock::new(|| {
+    let line = ProgressBar::no_length();
+    line.finish_and_clear();
+    line
+});
 
-/// Runs `work`. Meanwhile shows the current `status` and the elapsed time.
-pub(crate) fn show<T>(status: impl Fn() -> String + Send, work: impl FnOnce() -> T) -> T {
-    if !io::stderr().is_terminal() || std::env::var_os("TERM").is_some_and(|name| name == "dumb") {
-        return work();
-    }
-    let (working, done) = sync_channel::<()>(0);
-    let draw_until_done = move || {
-        let clock = Clock::new();
-        let start = clock.now();
-        loop {
-            let seconds = clock.now().since(start).as_secs();
-            let line = format!("{}{} [{seconds}s]{}", WRAP.0, status(), WRAP.1);
-            let mut is_shown = hide();
-            *is_shown = io::stderr().write_all(line.as_bytes()).is_ok();
-            drop(is_shown);
-            if done.recv_timeout(REDRAW_INTERVAL) != Err(RecvTimeoutError::Timeout) {
-                return drop(hide());
-            }
-        }
-    };
-    std::thread::scope(|scope| {
-        let _working = working;
-        scope.spawn(draw_until_done);
-        work()
-    })
+/// Runs `work`. Meanwhile shows `status` and the elapsed time.
+pub(crate) fn show<T>(status: &str, work: impl FnOnce() -> T) -> T {
+    draw("{msg} [{elapsed}]", status, work)
 }
 
-/// Runs `work`, which reads and writes files. Meanwhile shows the bytes that the kernel has counted for this process.
+/// Like [`show`], with the bytes that the kernel has counted for this process.
 pub(crate) fn show_io<T>(action: &str, work: impl FnOnce() -> T) -> T {
-    let status = || {
-        let counters = std::fs::read_to_string("/proc/self/io").ok()?;
-        let count = |name| {
-            let mut lines = counters.lines();
-            lines.find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok())
-        };
-        let (read, written) = (count("rchar: ")? >> 20, count("wchar: ")? >> 20);
-        Some(format!("{action}: {read} MiB read, {written} MiB written"))
-    };
-    show(|| status().unwrap_or_else(|| action.to_owned()), work)
+    draw("{msg}{io} [{elapsed}]", action, work)
 }
 
-/// Erases the line, so that other output can be printed. It is not drawn again until the guard is dropped.
-pub(crate) fn hide() -> MutexGuard<'static, bool> {
-    let mut is_shown = IS_SHOWN.lock().unwrap_or_else(PoisonError::into_inner);
-    if std::mem::take(&mut *is_shown) {
-        let _ = io::stderr().write_all(ERASE.as_bytes());
+fn draw<T>(template: &str, status: &str, work: impl FnOnce() -> T) -> T {
+    let style = ProgressStyle::with_template(template).expect("a valid template");
+    LINE.set_style(style.with_key("io", write_io));
+    LINE.set_message(status.to_owned());
+    LINE.reset();
+    LINE.enable_steady_tick(REDRAW_INTERVAL);
+    let result = work();
+    LINE.disable_steady_tick();
+    LINE.finish_and_clear();
+    result
+}
+
+fn write_io(_: &ProgressState, out: &mut dyn Write) {
+    let counters = std::fs::read_to_string("/proc/self/io").unwrap_or_default();
+    let mib = |name| {
+        let mut lines = counters.lines();
+        lines.find_map(|line| Some(line.strip_prefix(name)?.parse::<u64>().ok()? >> 20))
+    };
+    if let Some((read, written)) = mib("rchar: ").zip(mib("wchar: ")) {
+        let _ = write!(out, ": {read} MiB read, {written} MiB written");
     }
-    is_shown
 }

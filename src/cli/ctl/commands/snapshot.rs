@@ -3,8 +3,6 @@
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
 
 use clap::{Args, Subcommand};
 use kontiki_client::permission;
@@ -118,20 +116,15 @@ pub(super) fn download(
     due: Instant,
 ) -> Outcome<SnapshotResponse> {
     file.set_len(0).map_err(file_error(path))?;
-    let (received, remaining) = (AtomicU64::new(0), AtomicU64::new(0));
-    let status = || {
-        let [received, remaining] = [&received, &remaining].map(|bytes| bytes.load(Relaxed));
-        if received == 0 {
-            return "waiting for the member to prepare a snapshot".to_owned();
-        }
-        let (received, total) = (received >> 20, received.saturating_add(remaining) >> 20);
-        format!("saving a snapshot: {received} of {total} MiB")
-    };
+    let status = "waiting for the member to prepare a snapshot";
     let (last, had_no_leader) = progress::show(status, || -> Outcome<_> {
         let had_no_leader = is_without_leader(client)?;
+        let mut received = 0_u64;
         let write = |message: &SnapshotResponse| {
-            received.fetch_add(message.blob.len() as u64, Relaxed);
-            remaining.store(message.remaining_bytes, Relaxed);
+            received += message.blob.len() as u64;
+            let [done, total] =
+                [0, message.remaining_bytes].map(|more| received.saturating_add(more) >> 20);
+            progress::LINE.set_message(format!("saving a snapshot: {done} of {total} MiB"));
             file.write_all(&message.blob).map_err(file_error(path))
         };
         let last = receive_snapshot(client, request, |_| now() >= due, write)?;
