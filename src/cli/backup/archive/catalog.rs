@@ -198,6 +198,19 @@ impl Catalog {
         })
     }
 
+    /// Returns the highest revision of a shard in its segments and at these other positions.
+    pub(super) fn end<'a>(
+        &self,
+        timeline: i64,
+        shard: u32,
+        others: impl IntoIterator<Item = &'a Position>,
+    ) -> Option<i64> {
+        let stored = self.spans(timeline, shard).map(|span| span.last);
+        stored
+            .chain(others.into_iter().map(|position| position.revision))
+            .max()
+    }
+
     pub(super) fn head(&self, timeline: i64, shard: u32) -> Option<&Position> {
         self.heads.get(&(timeline, shard))
     }

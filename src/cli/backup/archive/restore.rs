@@ -521,12 +521,8 @@ fn doubt_of_newest(
 
 /// Fails if a shard or the v2 tree has a higher revision in an earlier timeline than in the newest.
 fn check_newest_is_highest(catalog: &Catalog, timelines: &BTreeSet<i64>) -> Result<(), PointError> {
-    let end = |timeline, shard| {
-        let stored = catalog.spans(timeline, shard).map(|span| span.last);
-        stored
-            .chain(catalog.head(timeline, shard).map(|head| head.revision))
-            .max()
-    };
+    // A head counts, because it proves revisions whose segments are lost.
+    let end = |timeline, shard| catalog.end(timeline, shard, catalog.head(timeline, shard));
     let tree = |timeline| {
         let mark = catalog.tree_marks.get(&timeline);
         mark.map_or(0, |mark| mark.index).max(V2_INDEX_FIRST)

@@ -149,11 +149,11 @@ fn own_timelines(catalog: &Catalog, snapshots: &[(i64, i64, Manifest)]) -> BTree
             || history.is_some() && manifest.history() == history
     });
     let mut own = BTreeSet::from_iter(own.map(|snapshot| snapshot.0));
+    // A head does not count: a revision that only the head names cannot be restored.
     let end = |timeline: i64, shard: u32| {
         let saved = snapshots.iter().filter(|snapshot| snapshot.0 == timeline);
         let saved = saved.filter_map(|snapshot| snapshot.2.positions().nth(shard as usize));
-        let stored = catalog.spans(timeline, shard).map(|span| span.last);
-        saved.map(|end| end.revision).chain(stored).max()
+        catalog.end(timeline, shard, saved)
     };
     own.retain(|timeline| {
         let mut shards = manifest.positions().map(|end| end.shard);
