@@ -334,7 +334,7 @@ fn facts(run: &RunResult) -> Facts {
 pub(crate) fn add_origin(facts: &mut Facts, on: &Machine, version: &str, arguments: &[String]) {
     facts.add("machine", machine(on));
     facts.add("generator", format!("kontiki-load {version}"));
-    facts.add("command", command(arguments));
+    facts.add("command", kontiki_client::shell::join(arguments));
 }
 
 pub(crate) fn target(run: &RunResult) -> String {
@@ -362,19 +362,6 @@ fn machine(machine: &Machine) -> String {
         (!machine.kernel.is_empty()).then(|| machine.kernel.clone()),
     ];
     parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
-}
-
-/// Formats a command line for a shell.
-pub(crate) fn command(arguments: &[String]) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=,@%+".contains(c);
-    let word = |argument: &String| {
-        if !argument.is_empty() && argument.chars().all(plain) {
-            argument.clone()
-        } else {
-            format!("'{}'", argument.replace('\'', r"'\''"))
-        }
-    };
-    arguments.iter().map(word).collect::<Vec<_>>().join(" ")
 }
 
 /// Formats a time in UTC, to the second.
