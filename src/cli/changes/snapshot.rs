@@ -8,6 +8,7 @@ use std::time::Duration;
 use kontiki_client::{Client, ClientError, Request as _, TICK, now};
 use kontiki_datadir::checkpoint::PacedFile;
 use kontiki_datadir::private;
+pub(crate) use kontiki_engine::keyspace::v2::FIRST_INDEX as V2_INDEX_FIRST;
 use kontiki_engine::keyspace::v2::Item;
 use kontiki_etcd::api::maintenance::{SnapshotRequest, SnapshotResponse};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
@@ -23,9 +24,6 @@ use crate::terminal::failure::{Failure, Outcome};
 pub(crate) const CORRUPT_SOURCE: &str = "\
 the source has a CORRUPT alarm. After `kontiki migrate finish`, its data is stale: set --endpoints to the new cluster. \
 Otherwise check its members";
-
-/// Index of a v2 tree that has never changed.
-pub(crate) const V2_INDEX_FIRST: u64 = 1;
 
 pub(crate) type Database<'a> = bbolt::File<'a, PacedFile>;
 

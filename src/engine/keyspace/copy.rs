@@ -157,7 +157,7 @@ impl Keyspace {
                 self.plan_revocation(only).filter(|_| is_alone)
             }
             _ => {
-                let versions = fill_floor(batch.versions, batch.floor, PLACEHOLDERS_MAX);
+                let versions = fill_floor(batch.versions, batch.floor);
                 self.plan_changes(versions, batch.deleted, batch.floor)
             }
         };
@@ -228,12 +228,11 @@ impl Keyspace {
     }
 }
 
-/// Fills the gaps of the revision at the floor with placeholders, as far as they end at or before change `sub_max`.
-#[must_use]
-pub fn fill_floor(versions: Vec<Version>, floor: i64, sub_max: u32) -> Vec<Version> {
+/// Fills the gaps of the revision at the floor with placeholders, up to change [`PLACEHOLDERS_MAX`].
+fn fill_floor(versions: Vec<Version>, floor: i64) -> Vec<Version> {
     let (mut filled, mut next_sub) = (Vec::with_capacity(versions.len()), 0);
     for version in versions {
-        if version.main == floor && version.sub <= sub_max {
+        if version.main == floor && version.sub <= PLACEHOLDERS_MAX {
             filled.extend((next_sub..version.sub).map(|sub| Version::placeholder(floor, sub)));
             next_sub = next_sub.max(version.sub + 1);
         }

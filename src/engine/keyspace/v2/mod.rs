@@ -31,7 +31,7 @@ use crate::base::limits::{V2_HISTORY_EVENTS_MAX, V2_HISTORY_EVENTS_SHOWN, V2_PIE
 use crate::frame;
 
 /// Index of a store without changes. Clients take zero for no index.
-const FIRST_INDEX: u64 = 1;
+pub const FIRST_INDEX: u64 = 1;
 /// Highest index that a store may be given. It leaves room to count on.
 const INDEX_MAX: u64 = u64::MAX / 4;
 /// Steps to copy one level of the tree.
