@@ -90,12 +90,12 @@ impl Cluster {
         }
     }
 
-    /// Makes all disks slow, if all members are whole and have a leader.
+    /// Makes all disks slow, if all members are whole and have a leader that could stay on fast disks.
     pub(super) fn slow_disks_in_calm(&mut self) {
         let Phase::Calm { since } = self.phase else {
             return;
         };
-        if self.settled_voters().is_none() {
+        if !self.has_lasting_leader() {
             return;
         }
         let until = since.after(CALM_HANG_ENDS);
@@ -110,6 +110,20 @@ impl Cluster {
         self.line(0, What::Slow(until.since(self.now)));
         self.look_later();
         self.schedule.plan(until, Next::CalmSlowOver);
+    }
+
+    /// Returns whether the voters are settled, and nothing but the disks could cause an election. A leader that is being
+    /// removed hands over. A follower campaigns if its timeout does not hold two of the leader's heartbeats.
+    fn has_lasting_leader(&self) -> bool {
+        let leader = self.first_leader().and_then(|number| self.shard(number));
+        let (Some(leader), Some(voters)) = (leader, self.settled_voters()) else {
+            return false;
+        };
+        let heartbeat = leader.raft().wanted_timeouts().heartbeat;
+        let mut voters = voters.into_iter().filter_map(|number| self.shard(number));
+        let leaving = leader.cluster().leaving_at_head();
+        !leaving.contains(&leader.raft().id())
+            && voters.all(|voter| voter.raft().silence_max() >= 2 * heartbeat)
     }
 
     /// Notes a hand-over to a higher priority. Once begun, its election needs up to four slow syncs.
@@ -240,5 +254,27 @@ impl Cluster {
             ));
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: slow disks are not blamed for the elections of a follower whose timeout is the leader's heartbeat interval.
+    #[test]
+    fn impatient_follower_leaves_no_lasting_leader() {
+        let mut cluster = Cluster::scripted(3);
+        cluster.conditions.has_mixed_flags = false;
+        cluster.conditions.adapts_timeouts = false;
+        cluster.conditions.election_timeout = Duration::from_secs(2);
+        cluster.run_until(Cluster::has_lasting_leader);
+        let leader = cluster.first_leader().expect("it lasts");
+        let follower = (leader + 1) % 3;
+        cluster.conditions.election_timeout /= 10;
+        cluster.crash(follower, None);
+        cluster.run_until(|cluster| cluster.settled_voters().is_some());
+        assert_eq!(cluster.first_leader(), Some(leader));
+        assert!(!cluster.has_lasting_leader());
     }
 }

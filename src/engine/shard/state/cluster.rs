@@ -504,7 +504,7 @@ impl ClusterState {
         &self.committed.leaving
     }
 
-    pub(crate) fn leaving_at_head(&self) -> &BTreeSet<MemberId> {
+    pub fn leaving_at_head(&self) -> &BTreeSet<MemberId> {
         &self.head.leaving
     }
 
