@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
+use kontiki_engine::base::ShardId;
 use kontiki_engine::base::limits::LARGE_WRITE_BYTES;
-use kontiki_engine::base::{Feature, ShardId};
 use kontiki_engine::raft::Windows;
 use kontiki_engine::shard::checkpoints::CheckpointLimits;
 use kontiki_engine::shard::members::MembershipRules;
@@ -239,7 +239,6 @@ impl Conditions {
             (self.hangs_in_calm, self.slow_in_calm) = (false, false);
         }
         self.runbook = None;
-        self.setup.level = self.setup.level.max(Feature::Shards.level());
         // Only the root shard takes compactions, so the operator of a prefix shard could not free space.
         self.setup.limit.take_if(|_| shard != ShardId::ROOT);
         self.faults

@@ -152,7 +152,6 @@ impl Cluster {
                 commit,
                 election_timeout: flags.election_timeout,
                 pre_vote: flags.pre_vote,
-                level: member.setup.level.0,
             },
         );
         if self.members.len() == 1 {

@@ -9,7 +9,9 @@ use kontiki_engine::base::advice::RETRANSMISSION_MS_SHORT;
 use kontiki_engine::base::limits::WRITE_KEYS_DEFAULT;
 use kontiki_engine::base::planted::{Defect, Planted};
 use kontiki_engine::base::timeouts::PRIORITY_DEFAULT;
-use kontiki_engine::base::{ClusterId, HistoryId, Incarnation, Index, Instant, MemberId, ShardId};
+use kontiki_engine::base::{
+    ClusterId, FeatureLevel, HistoryId, Incarnation, Index, Instant, MemberId, ShardId,
+};
 use kontiki_engine::checkpoint::Source;
 use kontiki_engine::keyspace::Keyspace;
 use kontiki_engine::keyspace::auth::AuthTable;
@@ -510,7 +512,7 @@ impl Member {
             recent_bytes_max: conditions.recent_bytes_max,
             checkpoints,
             version: (3, 7),
-            level: self.setup.level,
+            level: FeatureLevel::NEWEST,
             quota_bytes,
             token_ttl: std::time::Duration::from_mins(5),
             auto_compaction: None,

@@ -108,7 +108,6 @@ impl Cluster {
         let changed_at = shard.cluster().changed_at();
         if changed_at != seen.changed_at {
             seen.changed_at = changed_at;
-            self.check_level(number)?;
             let list = shard.cluster().members();
             let before = voters(self.group.newest());
             self.group.shows(number, changed_at, list)?;

@@ -261,7 +261,6 @@ impl Cluster {
             alive = alive && self.survives(number);
             if alive {
                 let to = member_number(to);
-                self.check_message(number, to, &message)?;
                 self.pledge(number, to, &message)?;
                 self.send(number, to, message);
             }

@@ -68,8 +68,6 @@ statistics! {
     starts,
     /// Graceful stops that were completed; part of the crashes.
     stops,
-    /// Members that got the newest feature level.
-    upgrades,
     /// Requests that were rejected with NOSPACE.
     no_space,
     /// Requests of the operator to clear an alarm.

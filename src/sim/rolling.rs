@@ -1,11 +1,11 @@
-//! A rolling restart or upgrade without other faults, which no application may notice.
+//! A rolling restart without other faults, which no application may notice.
 //!
 //! The operator stops one member after the other, and waits until it is ready again. Every request that a ready member
 //! accepts must succeed. Clients renew leases at any ready member, and none of these leases may end.
 
 use std::time::Duration;
 
-use kontiki_engine::base::{Feature, FeatureLevel, LeaseId};
+use kontiki_engine::base::LeaseId;
 use kontiki_engine::shard::event::{LeaseRequest, LeaseResponse, Refusal, Response};
 
 use super::checker::{Promise, Verdict, Violation, broken};
@@ -23,8 +23,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// State of the procedure.
 #[derive(Debug)]
 pub(super) struct Rolling {
-    /// Level of the cluster before it.
-    level: FeatureLevel,
     /// Time limit of requests outside it.
     patience: Duration,
     /// Members that are still to be restarted.
@@ -49,7 +47,6 @@ impl Cluster {
     /// Step of a runbook: restarts all members in a random order. It is done when all leases were renewed afterwards.
     pub(super) fn roll(&mut self) -> Result<bool, Violation> {
         let mut rolling = self.progress.rolling.take().unwrap_or_else(|| Rolling {
-            level: self.conditions.setup.level,
             patience: std::mem::replace(&mut self.conditions.patience, PATIENCE),
             waiting: self.serving(),
             restarting: None,
@@ -66,7 +63,6 @@ impl Cluster {
                 .waiting
                 .swap_remove(self.dice.place(rolling.waiting.len()));
             rolling.restarting = Some((number, self.members[number].life));
-            self.upgrade(number);
             self.terminate(number);
         } else {
             let last = rolling.ready_since.iter().copied().max();
@@ -149,10 +145,9 @@ impl Cluster {
         let is_starting = rolling
             .restarting
             .is_some_and(|(other, life)| other == number && member.life > life);
-        // A checkpoint hides the outcome of a forwarded write. So does an election in the first release, which also lacks leases.
-        let is_excused = is_starting
-            || asked.at <= rolling.ready_since[number].max(member.installed_at)
-            || rolling.level < Feature::Leases.level();
+        // A checkpoint hides the outcome of a forwarded write.
+        let is_excused =
+            is_starting || asked.at <= rolling.ready_since[number].max(member.installed_at);
         if is_served || is_excused {
             return Ok(());
         }

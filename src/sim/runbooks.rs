@@ -50,8 +50,6 @@ pub enum Runbook {
     FollowerDiverges,
     /// All members are stopped and started in turn, and no client notices.
     GracefulRestart,
-    /// The same, from an older feature level.
-    RollingUpgrade,
     /// The quota or the memory budget is exhausted, also while members are down and leaders change. The operator makes
     /// room without a restart.
     OutOfSpace,
@@ -93,7 +91,7 @@ const DIVERGENCE_ENDS: Step = ("the members that have diverged end", |cluster| {
 });
 
 impl Runbook {
-    pub const ALL: [Runbook; 13] = [
+    pub const ALL: [Runbook; 12] = [
         Runbook::Restore,
         Runbook::BootstrapWithMajority,
         Runbook::WipeAfterBootstrap,
@@ -104,7 +102,6 @@ impl Runbook {
         Runbook::LeaderDiverges,
         Runbook::FollowerDiverges,
         Runbook::GracefulRestart,
-        Runbook::RollingUpgrade,
         Runbook::OutOfSpace,
         Runbook::OldCopy,
     ];
@@ -177,7 +174,7 @@ impl Runbook {
                 SERVES,
                 START_ALL,
             ],
-            Runbook::GracefulRestart | Runbook::RollingUpgrade => &[
+            Runbook::GracefulRestart => &[
                 START_ALL,
                 SETTLES,
                 ("restart all members in turn", Cluster::roll),

@@ -35,7 +35,6 @@ pub enum What {
         commit: u64,
         election_timeout: Duration,
         pre_vote: bool,
-        level: u8,
     },
     StartFailed(StartFailure),
     Narrow {

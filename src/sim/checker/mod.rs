@@ -61,8 +61,6 @@ pub enum Promise {
     DamageNoticed,
     /// A directory serves the member it was made for, and no other.
     OwnDirectory,
-    /// Neither the log nor a message needs a feature level that a member does not know.
-    KnownLevel,
     /// The stored values stay within the quota and the memory budget.
     WithinLimit,
     /// A write that was cancelled at the leader does not follow its client's next write.

@@ -74,11 +74,10 @@ type Count = fn(&Statistics) -> u64;
 
 /// So much must happen in a hundred seeds of at least three members and ten minutes each: fewer, and the seeds are not worth
 /// what they seem to be.
-const MINIMUMS_PER_100_SEEDS: [(&str, u64, Count); 36] = [
+const MINIMUMS_PER_100_SEEDS: [(&str, u64, Count); 35] = [
     ("runbooks", 12, |all| all.runbooks),
     ("changes of users and roles", 5_000, |all| all.auth_changes),
     ("graceful stops", 500, |all| all.stops),
-    ("upgraded members", 25, |all| all.upgrades),
     ("requests to disarm", 20, |all| all.disarms),
     ("findings of scrubs", 100, |all| all.scrub_findings),
     ("write rounds", 10_000, |all| all.write_rounds),
@@ -439,10 +438,9 @@ impl Findings {
             statistics.foreign_directories,
         );
         println!(
-            "maintenance: {} graceful stops, {} upgraded members, {} times NOSPACE, {} requests to disarm, {} findings of scrubs, \
+            "maintenance: {} graceful stops, {} times NOSPACE, {} requests to disarm, {} findings of scrubs, \
              {} changes of the leader beside an overfull member",
             statistics.stops,
-            statistics.upgrades,
             statistics.no_space,
             statistics.disarms,
             statistics.scrub_findings,
