@@ -12,6 +12,8 @@ pub struct FeatureLevel(pub u8);
 impl FeatureLevel {
     /// Level of the first release, which announces none.
     pub const FIRST: FeatureLevel = FeatureLevel(0);
+    /// Lowest level that this build works with. It refuses older peers, and as a leader it logs this level at once.
+    pub const OLDEST: FeatureLevel = FeatureLevel(12);
     /// Highest level that this build knows.
     pub const NEWEST: FeatureLevel = FeatureLevel(12);
 }

@@ -237,8 +237,7 @@ impl Dialer {
         let Dialer { shared, peer, path } = self;
         let config = &shared.config;
         let greeting = async {
-            let securing =
-                PeerSocket::dialed(&url, stream, config.silence_max, config.tls.as_deref());
+            let securing = PeerSocket::dialed(&url, stream, config.tls.as_deref());
             let socket = timeout(config.handshake_timeout, securing).await??;
             greet(shared, socket, *peer, *path, rank).await
         };

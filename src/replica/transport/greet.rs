@@ -283,7 +283,7 @@ async fn hear(
         .as_deref()
         .filter(|tls| tls.is_listening());
     let tls = tls.map(|tls| (tls, shared.table.borrow().hosts()));
-    let accepting = PeerSocket::accepted(accepted, shared.config.silence_max, tls);
+    let accepting = PeerSocket::accepted(accepted, tls);
     let mut socket = timeout(shared.config.handshake_timeout, accepting).await??;
     let mut buffer = Vec::with_capacity(PEER_RECEIVE_BUFFER_BYTES);
     let hearing = async {

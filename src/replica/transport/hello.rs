@@ -45,13 +45,13 @@ const WANTED_OFFSET: usize = 32;
 const INCARNATION_OFFSET: usize = 40;
 /// u8: one if the group has agreed on that incarnation, as far as the sender knows.
 const COMMITTED_OFFSET: usize = 56;
-/// u8: highest feature level that the sender's build knows. The first release left it zero.
+/// u8: highest feature level that the sender's build knows.
 const LEVEL_OFFSET: usize = 57;
 /// u16: in a hello, [`Hello::rank`].
 const RANK_OFFSET: usize = 58;
-/// u64: [`HistoryId::restored_from`] of the sender. Both releases left it zero.
+/// u64: [`HistoryId::restored_from`] of the sender.
 const RESTORED_FROM_OFFSET: usize = 60;
-/// u64: [`HistoryId::founding`] of the sender, likewise.
+/// u64: [`HistoryId::founding`] of the sender.
 const FOUNDING_OFFSET: usize = 68;
 /// u32: CRC-32C of the bytes before it.
 const CHECKSUM_OFFSET: usize = 76;
@@ -92,7 +92,7 @@ pub(super) struct Reply {
     pub(super) verdict: Result<u8, Refusal>,
 }
 
-/// Reason to refuse a connection.
+/// Reason to refuse a connection. The number 4 is retired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 #[repr(u8)]
 pub(super) enum Refusal {
@@ -105,9 +105,6 @@ pub(super) enum Refusal {
     /// Both sides have the same member id. A member may have connected to itself.
     #[error("both sides have the same member id")]
     SameMember = 3,
-    /// The peer is no known member.
-    #[error("it is not a member of this cluster")]
-    Stranger = 4,
     /// The member id belongs to another data directory.
     #[error("another data directory belongs to this member id")]
     OtherIncarnation = 5,
@@ -120,9 +117,10 @@ pub(super) enum Refusal {
     /// Too many unknown members are connected.
     #[error("too many connections from unknown members")]
     TooMany = 8,
-    /// The peer's build cannot read what the cluster writes by now.
+    /// The peer's build cannot read what the cluster, or this build, writes.
     #[error(
-        "its build is older than the feature level of the cluster allows: upgrade it to the version of the other members"
+        "its build is too old for this cluster: upgrade it to the version of the other members. From a version before \
+         0.4.0, upgrade all members to 0.4.0 first, or save a snapshot, stop all members and start the new version"
     )]
     OldBuild = 9,
     /// The two members have different history ids.
@@ -138,11 +136,10 @@ pub(super) enum Refusal {
 }
 
 impl Refusal {
-    const ALL: [Refusal; 10] = [
+    const ALL: [Refusal; 9] = [
         Refusal::OtherCluster,
         Refusal::OtherMember,
         Refusal::SameMember,
-        Refusal::Stranger,
         Refusal::OtherIncarnation,
         Refusal::OtherShard,
         Refusal::NoCommonVersion,
@@ -406,9 +403,11 @@ impl Reply {
             return Err(Refusal::OtherMember);
         }
         let judged = admission.judge(&from.greeting());
-        // A released build knows no histories, and rejects this member for its incarnation.
-        if judged == Err(Rejection::OtherHistory) && from.shard == own.shard {
-            return Err(Refusal::OtherHistory);
+        // These come before the peer's reason. A rejection of its incarnation would make this member exit.
+        if let Err(own_reason @ (Rejection::OtherHistory | Rejection::OldBuild)) = judged
+            && from.shard == own.shard
+        {
+            return Err(own_reason.into());
         }
         let version = self.verdict?;
         if from.shard != own.shard {

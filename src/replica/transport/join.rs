@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use kontiki_engine::base::checksum::crc32c;
 use kontiki_engine::base::limits::{
-    PEER_HANDSHAKE_TIMEOUT, PEER_HANDSHAKES_MAX, PEER_JOIN_BYTES_MAX, PEER_SILENCE_MAX,
+    PEER_HANDSHAKE_TIMEOUT, PEER_HANDSHAKES_MAX, PEER_JOIN_BYTES_MAX,
 };
 use kontiki_engine::base::url::{Url, UrlFault};
 use kontiki_engine::base::{ClusterId, MemberId};
@@ -191,9 +191,7 @@ pub enum JoinError {
     #[error("no response within {:?}", .0.0)]
     Late(#[from] Elapsed),
     /// The peer closed the connection.
-    #[error(
-        "the connection was closed: another program listens there, or a Kontiki too old to support joining"
-    )]
+    #[error("the connection was closed: another program may listen there")]
     Closed,
     /// The bytes are no answer.
     #[error("the response is not a valid Kontiki member list")]
@@ -245,7 +243,7 @@ async fn respond(
     hosts: Vec<String>,
     view: &ClusterView,
 ) -> io::Result<()> {
-    let mut socket = PeerSocket::accepted(accepted, PEER_SILENCE_MAX, Some((tls, hosts))).await?;
+    let mut socket = PeerSocket::accepted(accepted, Some((tls, hosts))).await?;
     let mut buffer = Vec::new();
     while is_question(&buffer).is_none() && socket.receiver.receive(&mut buffer).await? > 0 {}
     if is_question(&buffer) == Some(true) {
@@ -287,7 +285,7 @@ pub async fn probe(
     for address in addresses {
         let asking = async {
             let stream = timeout(step_time_max, peer_socket::open(address, None)).await??;
-            let securing = PeerSocket::dialed(&url, stream, PEER_SILENCE_MAX, tls);
+            let securing = PeerSocket::dialed(&url, stream, tls);
             let socket = timeout(step_time_max, securing).await??;
             timeout(step_time_max, ask_over(socket)).await?
         };

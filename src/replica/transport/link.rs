@@ -17,9 +17,7 @@ use kontiki_engine::base::limits::{
     PEER_FLUSH_BYTES_MAX, PEER_FRAME_GROWTH_BYTES_MIN, PEER_PROMPT_QUEUED_BYTES_MAX,
     PEER_RECEIVE_BUFFER_BYTES, PEER_UNKNOWN_FRAME_BYTES_MAX, PEER_UNSENT_BYTES_MAX,
 };
-use kontiki_engine::base::{
-    Feature, FeatureLevel, HistoryId, Incarnation, Instant, MemberId, ShardId,
-};
+use kontiki_engine::base::{FeatureLevel, HistoryId, Incarnation, Instant, MemberId, ShardId};
 use kontiki_engine::frame::records::is_dense;
 use kontiki_engine::frame::{FRAME_HEADER_BYTES, Frame, FrameError, FrameHeader};
 use kontiki_engine::shard::peer_queue::{PeerQueue, is_renewal};
@@ -178,8 +176,6 @@ pub(super) struct Link {
     long_frame: RefCell<Option<LongFrameHeld>>,
     frame_timeout: Duration,
     greeted: Instant,
-    /// Whether both sides send pings.
-    has_pings: bool,
     liveness: Liveness,
     /// Whether another connection has replaced this one, which only delivers what it holds.
     is_draining: Cell<bool>,
@@ -187,19 +183,12 @@ pub(super) struct Link {
 
 impl Link {
     pub(super) fn new(
-        mut terms: LinkTerms,
+        terms: LinkTerms,
         sender: Sender,
         shares: LinkShares,
         config: &TransportConfig,
     ) -> Rc<Link> {
         sender.note_route();
-        let has_pings = terms.level.min(config.level) >= Feature::PeerPings.level();
-        if has_pings {
-            sender.trust_pings();
-        } else {
-            // An older build ignores the rank, and both sides must choose the same connection.
-            terms.rank = 0;
-        }
         if terms.path == Path::Prompt {
             sender.limit_unsent(PEER_PROMPT_QUEUED_BYTES_MAX);
         }
@@ -220,7 +209,6 @@ impl Link {
             long_frame: RefCell::default(),
             frame_timeout: config.frame_timeout,
             greeted: Clock::new().now(),
-            has_pings,
             liveness: Liveness::new(config),
             is_draining: Cell::new(false),
         })
@@ -240,9 +228,9 @@ impl Link {
         self.liveness.has_received.set(true);
     }
 
-    /// Returns whether a fresh connection should replace this one. An older build would close this one then.
+    /// Returns whether a fresh connection should replace this one.
     pub(super) fn is_stalled(&self) -> bool {
-        self.has_pings && self.liveness.is_stalled()
+        self.liveness.is_stalled()
     }
 
     /// Returns whether `hello` belongs to an attempt that the peer has abandoned for this connection. A restarted peer
@@ -256,7 +244,7 @@ impl Link {
 
     /// Returns whether silence explains the end of this connection, whichever side has closed it.
     pub(super) fn is_long_stalled(&self) -> bool {
-        self.has_pings && self.liveness.is_long_stalled()
+        self.liveness.is_long_stalled()
     }
 
     /// Sends waiting messages as far as the kernel has room. A task sends the rest.
@@ -390,9 +378,6 @@ impl Link {
         while !self.liveness.is_dead() {
             self.liveness.next_check().await;
             let backoff = self.sender.limit_backoff();
-            if !self.has_pings {
-                continue;
-            }
             if !self.is_draining.get() {
                 self.ping();
             } else if self.liveness.has_sent.take() {
@@ -557,7 +542,7 @@ impl Link {
     }
 
     fn take_frame(&self, frame: &Frame, inbox: &Inbox) -> Result<(), LinkError> {
-        if self.has_pings && wire::is_ping(frame, self.terms.version, self.terms.shard) {
+        if wire::is_ping(frame, self.terms.version, self.terms.shard) {
             return Ok(());
         }
         let message = wire::decode(frame, self.terms.version, self.terms.shard)?;
@@ -627,7 +612,7 @@ mod tests {
         let url = Url::parse(&format!("http://{address}")).expect("a URL");
         let (id, shard) = (MemberId(1), ShardId(0));
         let config = TransportConfig::new(ClusterId(1), id, Incarnation(1), shard);
-        let socket = PeerSocket::connect(&url, address, config.silence_max, None).await;
+        let socket = PeerSocket::connect(&url, address, None).await;
         let hello = Hello {
             from: Own::new(
                 config.cluster,

@@ -224,8 +224,8 @@ mod tests {
     #[test]
     fn sent_in_pieces() {
         for step in [1, 7, 1_000, 70_000, usize::MAX] {
-            let mut unsent = Unsent::new(1, ShardId(0));
-            let mut whole = Unsent::copying(1, ShardId(0), usize::MAX);
+            let mut unsent = Unsent::new(2, ShardId(0));
+            let mut whole = Unsent::copying(2, ShardId(0), usize::MAX);
             let mut received: Vec<u8> = Vec::new();
             for size in [10, 5_000, 0, 4_096, 100_000] {
                 for message in [consensus(), block(size)] {
@@ -251,7 +251,7 @@ mod tests {
     /// Goal: memory is given back even if there is always something left to send.
     #[test]
     fn never_empty() {
-        let mut unsent = Unsent::new(1, ShardId(0));
+        let mut unsent = Unsent::new(2, ShardId(0));
         unsent.add(&consensus()).expect("it fits");
         let size = unsent.size_bytes();
         for _ in 0..200_000 {

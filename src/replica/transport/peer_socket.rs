@@ -1,7 +1,8 @@
 //! Sockets between members.
 //!
 //! Adds to a stream what links need: two halves, writes that gather several slices, reads into memory that is not
-//! zeroed first, TLS, and the kernel's timeouts for a silent peer.
+//! zeroed first, and TLS. The kernel gets no timeout for a silent peer: it would also end a connection that flow control
+//! holds back. Callers bound the handshake, and pings check the rest.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -9,11 +10,10 @@ use std::io::{self, IoSlice, Write};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
 use futures_rustls::TlsStream;
 use kontiki_engine::base::url::Url;
-use socket2::{Socket, TcpKeepalive};
+use socket2::Socket;
 
 use super::outgoing::Unsent;
 use super::peer_tls::{Gathering, Records};
@@ -25,8 +25,6 @@ use kontiki_runtime::tls::Tls;
 
 /// Least room for one read.
 const READ_BYTES_MIN: usize = 4 << 10;
-/// Keepalive probes without a response after which the kernel closes the connection.
-const KEEPALIVE_PROBES: u32 = 3;
 
 /// These threads relieve the core that starts them.
 static SENDS: Pool = Pool::with_own_cpu("peer-send", OwnCpu::Avoided);
@@ -99,20 +97,17 @@ impl PeerSocket {
     pub async fn connect(
         url: &Url,
         address: SocketAddr,
-        silence: Duration,
         tls: Option<&Tls>,
     ) -> io::Result<PeerSocket> {
-        PeerSocket::dialed(url, open(address, None).await?, silence, tls).await
+        PeerSocket::dialed(url, open(address, None).await?, tls).await
     }
 
     /// Makes the TLS handshake, if `url` needs one, over a stream of [`open`].
     pub(super) async fn dialed(
         url: &Url,
         stream: TcpStream,
-        silence: Duration,
         tls: Option<&Tls>,
     ) -> io::Result<PeerSocket> {
-        limit_silence(stream.socket(), silence)?;
         if !url.is_secure() {
             return Ok(PeerSocket::plain(stream));
         }
@@ -130,12 +125,10 @@ impl PeerSocket {
     /// The kernel's error, or that of the TLS handshake.
     pub async fn accepted(
         accepted: Accepted,
-        silence: Duration,
         tls: Option<(&Tls, Vec<String>)>,
     ) -> io::Result<PeerSocket> {
         let address = accepted.peer_addr().ip();
         let stream = accepted.into_stream();
-        limit_silence(stream.socket(), silence)?;
         let Some((tls, hosts)) = tls else {
             return Ok(PeerSocket::plain(stream));
         };
@@ -174,18 +167,6 @@ pub(super) async fn open(address: SocketAddr, segment_bytes: Option<u32>) -> io:
         segment_bytes.map_or(Ok(()), |size| socket.set_tcp_mss(size))
     };
     TcpStream::connect_with(address, prepare).await
-}
-
-/// Makes the kernel end a connection whose other side is silent.
-fn limit_silence(socket: &Socket, silence: Duration) -> io::Result<()> {
-    // The user timeout ends a connection with unacknowledged bytes, keepalive an idle one.
-    socket.set_tcp_user_timeout(Some(silence))?;
-    let probe = (silence / KEEPALIVE_PROBES).max(Duration::from_secs(1));
-    let keepalive = TcpKeepalive::new()
-        .with_time(probe)
-        .with_interval(probe)
-        .with_retries(KEEPALIVE_PROBES);
-    socket.set_tcp_keepalive(&keepalive)
 }
 
 impl Sender {
@@ -260,15 +241,6 @@ impl Sender {
         rest.map(|rest| (offload.size_bytes - rest.size_bytes(), rest))
     }
 
-    /// Turns the kernel's timeouts for a silent peer off. They would also end a connection that flow control holds back.
-    pub(super) fn trust_pings(&self) {
-        let socket = self.0.stream.socket();
-        // An error means that the connection has ended, which the receiving half reports.
-        let _set = socket
-            .set_tcp_user_timeout(None)
-            .and_then(|()| socket.set_keepalive(false));
-    }
-
     /// Makes the kernel refuse further bytes while it holds this many that it has not sent.
     pub(super) fn limit_unsent(&self, size_bytes: usize) {
         // An error means that the connection has ended, which the receiving half reports.
@@ -324,6 +296,8 @@ impl Receiver {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use kontiki_engine::base::advice::RETRANSMISSION_MS_DEFAULT;
     use kontiki_engine::base::{ClusterId, Incarnation, MemberId, ShardId};
     use socket2::SockFilter;
@@ -353,7 +327,7 @@ mod tests {
         );
         let dialed = connect(address).await.expect("connected");
         let accepted = take.receive().await.expect("accepted");
-        let accepted = PeerSocket::accepted(accepted, SILENCE, None)
+        let accepted = PeerSocket::accepted(accepted, None)
             .await
             .expect("a socket");
         (dialed, accepted, serving)
@@ -445,8 +419,6 @@ mod tests {
                 .socket()
                 .attach_filter(&[drop_all])
                 .expect("a filter");
-            dialed.sender.trust_pings();
-            accepted.sender.trust_pings();
             dialed
                 .sender
                 .try_send(&[IoSlice::new(b"lost")])
@@ -500,6 +472,6 @@ mod tests {
 
     async fn connect(address: SocketAddr) -> io::Result<PeerSocket> {
         let url = Url::parse(&format!("http://{address}")).expect("a URL");
-        PeerSocket::connect(&url, address, SILENCE, None).await
+        PeerSocket::connect(&url, address, None).await
     }
 }

@@ -169,7 +169,7 @@ fn removal() -> Vec<u8> {
     };
     let mut frame = bytes::BytesMut::new();
     let mut encoder = FrameEncoder::new();
-    wire::encode(&mut encoder, 1, ShardId(0), &message, &mut frame).expect("it is small");
+    wire::encode(&mut encoder, 2, ShardId(0), &message, &mut frame).expect("it is small");
     frame.to_vec()
 }
 
@@ -221,15 +221,40 @@ fn removed_while_a_client_waits() {
     });
 }
 
+/// Goal: a peer that is too old is refused even before the cluster has a level, and the log names the way to upgrade.
+#[test]
+fn old_peer_is_refused() {
+    let mut group = Group::prepare("old-peer", 3, &[]);
+    let member = Server::start(&group.options[0]).expect("ready without a leader");
+    group.servers[0] = Some(member);
+    assert_eq!(group.metric(0, "kontiki_feature_level"), 0.0);
+    let status = block_on(ask(&group.options[0])).expect("an answer");
+    let header = status.header.expect("every answer has a header");
+    let MemberId(other) = member_id([group.options[1].peer_url().as_str()], "etcd-cluster");
+    let oldest = FeatureLevel::OLDEST;
+    for (level, expected) in [(FeatureLevel(oldest.0 - 1), 9), (oldest, 0)] {
+        let hello = greeting_at(level, header.cluster_id, other, header.member_id);
+        assert_eq!(greet(group.options[0].peer_port, &hello).1, expected);
+    }
+    wait_for_text(
+        &group.options[0].log,
+        "upgrade all members to 0.4.0 first, or save a snapshot, stop all members and start the new version",
+    );
+}
+
 /// A hello for the ordered path, from a directory that nobody knows.
 fn greeting(cluster: u64, member: u64, wanted: u64) -> Vec<u8> {
+    greeting_at(FeatureLevel::NEWEST, cluster, member, wanted)
+}
+
+fn greeting_at(level: FeatureLevel, cluster: u64, member: u64, wanted: u64) -> Vec<u8> {
     let mut bytes = b"KTKHELLO".to_vec();
-    bytes.extend([1, 1, 2, 0, 0, 0, 0, 0]);
+    bytes.extend([2, 2, 2, 0, 0, 0, 0, 0]);
     for id in [cluster, member, wanted] {
         bytes.extend(id.to_le_bytes());
     }
     bytes.extend([7; 16]);
-    bytes.extend([0, FeatureLevel::NEWEST.0]);
+    bytes.extend([0, level.0]);
     bytes.resize(76, 0);
     bytes.extend(crc32c(&bytes).to_le_bytes());
     bytes

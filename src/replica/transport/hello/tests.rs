@@ -14,7 +14,7 @@ const OWN: Own = Own {
         founding: 0,
     },
     committed: false,
-    level: FeatureLevel(1),
+    level: FeatureLevel::NEWEST,
     versions: (1, 3),
 };
 const OTHER: Own = Own {
@@ -56,8 +56,12 @@ fn golden_bytes() {
         "100f0e0d0c0b0a090807060504030201",
         "0001000000000000000000000000000000000000"
     );
+    let from = Own {
+        level: FeatureLevel(1),
+        ..OWN
+    };
     let hello = Hello {
-        from: OWN,
+        from,
         wanted: MemberId(9),
         path: Path::Bulk,
         rank: 0,
@@ -67,17 +71,17 @@ fn golden_bytes() {
     assert_eq!(bytes[16..152], format!("01030300{both}"));
     assert_eq!(bytes[152..], *"fc23a1bd");
     let reply = |verdict| {
-        let reply = Reply { from: OWN, verdict };
+        let reply = Reply { from, verdict };
         hex(&reply.to_bytes(MemberId(9)))
     };
     assert_eq!(reply(Ok(1))[..16], hex(b"KTKREPLY"));
     assert_eq!(reply(Ok(1))[16..152], format!("01030100{both}"));
     let refusals = Refusal::ALL.map(|refusal| reply(Err(refusal))[16..24].to_owned());
-    let expected: Vec<String> = (1..=10).map(|n| format!("010300{n:02x}")).collect();
-    assert_eq!(refusals.as_slice(), expected);
+    let expected = [1, 2, 3, 5, 6, 7, 8, 9, 10].map(|n| format!("010300{n:02x}"));
+    assert_eq!(refusals, expected);
     let committed = Own {
         committed: true,
-        ..OWN
+        ..from
     };
     let hello = Hello {
         from: committed,
@@ -121,7 +125,7 @@ fn there_and_back() {
         bad[bit / 8] ^= 1 << (bit % 8);
         assert!(Hello::parse(&bad).is_err(), "bit {bit}");
     }
-    for verdict in [Ok(3), Err(Refusal::Stranger), Err(Refusal::TooMany)] {
+    for verdict in [Ok(3), Err(Refusal::OldBuild), Err(Refusal::TooMany)] {
         let reply = Reply { from: OWN, verdict };
         assert_eq!(Reply::parse(&reply.to_bytes(MemberId(1))), Ok(Some(reply)));
     }
@@ -169,7 +173,6 @@ fn check(from: Own, wanted: MemberId, expected: Result<u8, Refusal>) {
             stored: [(OTHER.member, OTHER.incarnation)].into(),
             ..PeerIncarnations::default()
         },
-        level: FeatureLevel(1),
         ..Admission::default()
     };
     let hello = Hello {
@@ -208,7 +211,7 @@ fn refusals() {
     };
     check(copied, OWN.member, Err(Refusal::OtherIncarnation));
     check(RESTORED, OWN.member, Err(Refusal::OtherHistory));
-    let of_release = Reply {
+    let of_other_history = Reply {
         from: OWN,
         verdict: Err(Refusal::OtherIncarnation),
     };
@@ -217,7 +220,7 @@ fn refusals() {
         ..Admission::default()
     };
     assert_eq!(
-        of_release.judge(&RESTORED, OWN.member, &restored),
+        of_other_history.judge(&RESTORED, OWN.member, &restored),
         Err(Refusal::OtherHistory)
     );
     let committed = Own {
@@ -226,10 +229,15 @@ fn refusals() {
     };
     check(committed, OWN.member, Ok(3));
     let old = Own {
-        level: FeatureLevel::FIRST,
+        level: FeatureLevel(FeatureLevel::OLDEST.0 - 1),
         ..OTHER
     };
     check(old, OWN.member, Err(Refusal::OldBuild));
+    // The reason with the remedy counts, whatever the old build says about this one.
+    for verdict in [Ok(3), Err(Refusal::NoCommonVersion)] {
+        let judged = Reply { from: old, verdict }.judge(&OWN, old.member, &Admission::default());
+        assert_eq!(judged, Err(Refusal::OldBuild));
+    }
     let shard = Own {
         shard: ShardId(3),
         ..OTHER

@@ -1,4 +1,4 @@
-//! Forwarded writes and their responses, since version 2: etcd's messages, with what members add to them.
+//! Forwarded writes and their responses: etcd's messages, with what members add to them.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ pub(super) struct Forward {
     message: Bytes,
 }
 
-/// A [`Forward`] whose client has proved to be a user. Sent from [`Feature::Auth`](kontiki_engine::base::Feature::Auth) on.
+/// A [`Forward`] whose client has proved to be a user.
 #[derive(Archive, Serialize)]
 pub(super) struct UserForward {
     forward: Forward,

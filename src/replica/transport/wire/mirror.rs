@@ -3,11 +3,10 @@
 //! [`mirror!`] declares a mirror with both conversions. Fields and variants are matched by name, so the compiler notices
 //! a change of the engine's type. The order and the types in the declaration are the format, and never change.
 
-use bytes::Bytes;
-use kontiki_engine::base::{Incarnation, Index, Instant, LeaseId, MemberId, Term};
+use kontiki_engine::base::{Incarnation, Index, Instant, MemberId, Term};
 use kontiki_engine::raft::ReadContext;
 use rkyv::option::ArchivedOption;
-use rkyv::primitive::{ArchivedI64, ArchivedU32, ArchivedU64};
+use rkyv::primitive::{ArchivedU32, ArchivedU64};
 use rkyv::vec::ArchivedVec;
 
 use super::WireError;
@@ -24,19 +23,15 @@ pub(super) trait Decode<T> {
 
 /// Declares the mirror of a struct or an enum, and implements [`ToMirror`] and [`Decode`] for it.
 ///
-/// Fields after `unsent` are not on the wire, and the receiver gives them the stated value. The field of a tuple
-/// variant needs a name: `Put(put: Put)`.
+/// The field of a tuple variant needs a name: `Next(ordinal: u32)`.
 macro_rules! mirror {
     (
-        $(#[$meta:meta])*
         struct $name:ident for $of:ty {
-            $($(#[$field_meta:meta])* $field:ident: $type:ty,)+
+            $($field:ident: $type:ty,)+
         }
-        $(unsent { $($unsent:ident: $value:expr),+ })?
     ) => {
         #[derive(rkyv::Archive, rkyv::Serialize)]
-        $(#[$meta])*
-        pub(super) struct $name { $($(#[$field_meta])* $field: $type),+ }
+        pub(super) struct $name { $($field: $type),+ }
 
         impl ToMirror<$name> for $of {
             fn to_mirror(&self) -> $name {
@@ -47,23 +42,23 @@ macro_rules! mirror {
         impl Decode<$of> for rkyv::Archived<$name> {
             fn decode(&self) -> Result<$of, WireError> {
                 type Of = $of;
-                Ok(Of { $($field: self.$field.decode()?,)+ $($($unsent: $value),+)? })
+                Ok(Of { $($field: self.$field.decode()?),+ })
             }
         }
     };
     (
         enum $name:ident for $of:ty {
-            $($variant:ident $(($inner:ident: $inner_type:ty))? $({ $($field:ident: $type:ty),+ })?),+ $(,)?
+            $($variant:ident $(($inner:ident: $inner_type:ty))?),+
         }
     ) => {
         #[derive(rkyv::Archive, rkyv::Serialize)]
-        pub(super) enum $name { $($variant $(($inner_type))? $({ $($field: $type),+ })?),+ }
+        pub(super) enum $name { $($variant $(($inner_type))?),+ }
 
         impl ToMirror<$name> for $of {
             fn to_mirror(&self) -> $name {
                 match self {$(
-                    Self::$variant $(($inner))? $({ $($field),+ })? =>
-                        $name::$variant $(($inner.to_mirror()))? $({ $($field: $field.to_mirror()),+ })?,
+                    Self::$variant $(($inner))? =>
+                        $name::$variant $(($inner.to_mirror()))?,
                 )+}
             }
         }
@@ -72,8 +67,8 @@ macro_rules! mirror {
             fn decode(&self) -> Result<$of, WireError> {
                 type Of = $of;
                 Ok(match self {$(
-                    Self::$variant $(($inner))? $({ $($field),+ })? =>
-                        Of::$variant $(($inner.decode()?))? $({ $($field: $field.decode()?),+ })?,
+                    Self::$variant $(($inner))? =>
+                        Of::$variant $(($inner.decode()?))?,
                 )+})
             }
         }
@@ -106,15 +101,12 @@ plain! {
     bool as bool, bool: |flag| *flag, |flag| *flag;
     u32 as u32, ArchivedU32: |number| *number, |number| number.to_native();
     u64 as u64, ArchivedU64: |number| *number, |number| number.to_native();
-    i64 as i64, ArchivedI64: |number| *number, |number| number.to_native();
-    LeaseId as i64, ArchivedI64: |id| id.0, |id| LeaseId(id.to_native());
     MemberId as u64, ArchivedU64: |id| id.0, |id| MemberId(id.to_native());
     Term as u64, ArchivedU64: |term| term.0, |term| Term(term.to_native());
     Index as u64, ArchivedU64: |index| index.0, |index| Index(index.to_native());
     Instant as u64, ArchivedU64: |time| time.0, |nanos| Instant(nanos.to_native());
     Incarnation as [u8; 16], [u8; 16]: |id| id.0.to_le_bytes(), |bytes| Incarnation(u128::from_le_bytes(*bytes));
     ReadContext as [u8; 16], [u8; 16]: |id| id.0.to_le_bytes(), |bytes| ReadContext(u128::from_le_bytes(*bytes));
-    Bytes as Bytes, ArchivedVec<u8>: |bytes| bytes.clone(), |bytes| Bytes::copy_from_slice(bytes);
     String as Vec<u8>, ArchivedVec<u8>: |text| text.clone().into_bytes(), |bytes| text(bytes)?.to_owned();
 }
 

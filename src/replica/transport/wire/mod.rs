@@ -1,45 +1,30 @@
 //! Messages between members as bytes: an archive for each kind of message.
 //!
 //! Owns the schema of the archives: mirrors of types of the layers below, which know no wire. Those may change, a
-//! released mirror never does, because an archive has no schema evolution. Forwarded writes and their responses have
-//! mirrors only in version 1 (`request`, `response`), for members of the first release; since version 2 they are etcd's
-//! messages (`forward`). Records of an append travel behind the archive as they lie in the log, without being encoded
-//! again. Nothing that was received is used before checksum, structure and meaning were checked. An invalid
+//! released mirror never does, because an archive has no schema evolution. Forwarded writes and their responses are
+//! etcd's messages (`forward`). Records of an append travel behind the archive as they lie in the log, without being
+//! encoded again. Nothing that was received is used before checksum, structure and meaning were checked. An invalid
 //! message is an error, never a panic.
 
 mod checkpoint;
 mod forward;
 mod mirror;
 mod raft;
-mod request;
-mod response;
-
-use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use kontiki_engine::base::{Index, ShardId};
+use kontiki_engine::base::ShardId;
 use kontiki_engine::frame::{
     AccessError, EncodeError, Frame, FrameEncoder, FrameLabel, RECORD_HEADER_BYTES, RecordError,
     Records, access,
 };
 use kontiki_engine::raft::Body;
-use kontiki_engine::shard::event::{
-    MembershipRequest, MemoryReport, PeerMessage, Refusal, Response, WriteRequest,
-};
+use kontiki_engine::shard::event::{self, MemoryReport, PeerMessage, Refusal, Response};
 use kontiki_etcd::api::forward::Unreadable;
-use rkyv::{Archive, Serialize};
 
 use self::mirror::{Decode, ToMirror, mirror};
-use self::request::Request;
-use self::response::{Answer, Header, Member};
 
 /// Lowest and highest version of the protocol that this program speaks.
-pub const PROTOCOL_VERSIONS: (u8, u8) = (1, 2);
-
-/// First version that forwards writes as etcd's messages, and names the term of a forward.
-const VERSION_OF_MESSAGES: u8 = 2;
-/// Transactions inside each other that members with version 1 read.
-const VERSION_1_NESTING_MAX: usize = 60;
+pub const PROTOCOL_VERSIONS: (u8, u8) = (2, 2);
 
 // Kinds of frames. Numbers are never used again for something else.
 
@@ -66,21 +51,14 @@ mirror! {
     }
 }
 
-/// A client's write on its way to the leader, in version 1.
-#[derive(Archive, Serialize)]
-struct Forward {
-    request: u64,
-    patience_nanos: u64,
-    body: Request,
-}
-
-/// Response to a [`Forward`].
-#[derive(Archive, Serialize)]
-struct Forwarded {
-    request: u64,
-    index: u64,
-    header: Header,
-    answer: Answer,
+mirror! {
+    struct Member for event::Member {
+        id: u64,
+        name: Vec<u8>,
+        peer_urls: Vec<Vec<u8>>,
+        client_urls: Vec<Vec<u8>>,
+        is_learner: bool,
+    }
 }
 
 /// Error of a frame that is no message. Its connection is closed.
@@ -110,9 +88,6 @@ pub enum WireError {
     /// A block of a checkpoint has too few or too many bytes.
     #[error("invalid checkpoint block size of {0} bytes")]
     BlockSize(usize),
-    /// No member forwards a request of this kind.
-    #[error("this kind of request cannot be forwarded")]
-    NotForwarded,
     /// No member forwards this path or message.
     #[error(transparent)]
     Unreadable(#[from] Unreadable),
@@ -182,50 +157,13 @@ pub fn encode(
             term,
             user,
             body,
-        } if version >= VERSION_OF_MESSAGES => {
+        } => {
             let body = forward::Forward::new(*request, *patience, *term, body);
             let Some(user) = user else {
                 return encoder.frame(label(KIND_FORWARD), &body, &[], buffer);
             };
             let body = forward::UserForward::new(body, user);
             encoder.frame(label(KIND_USER_FORWARD), &body, &[], buffer)
-        }
-        // Members name a term only where all of them speak version 2. Without it the leader could not keep its promise.
-        PeerMessage::Forward { term: Some(_), .. } | PeerMessage::Forward { user: Some(_), .. } => {
-            Err(EncodeError::Body)
-        }
-        // Version 1 has no such request, and the leader would refuse it as long as a member speaks version 1.
-        PeerMessage::Forward {
-            body:
-                WriteRequest::Lease(_)
-                | WriteRequest::Auth(_)
-                | WriteRequest::Downgrade(_)
-                | WriteRequest::CatchUp(_)
-                | WriteRequest::V2(_)
-                | WriteRequest::Migrate(_)
-                | WriteRequest::Membership(
-                    MembershipRequest::Replace { .. } | MembershipRequest::Timeouts { .. },
-                ),
-            ..
-        } => Err(EncodeError::Body),
-        // Its receiver would take the connection for broken.
-        PeerMessage::Forward {
-            body: WriteRequest::Txn(txn),
-            ..
-        } if !request::nests_at_most(txn, VERSION_1_NESTING_MAX) => Err(EncodeError::Body),
-        PeerMessage::Forward {
-            request,
-            patience,
-            term: None,
-            user: None,
-            body,
-        } => {
-            let body = Forward {
-                request: *request,
-                patience_nanos: u64::try_from(patience.as_nanos()).unwrap_or(u64::MAX),
-                body: body.to_mirror(),
-            };
-            encoder.frame(label(KIND_FORWARD), &body, &[], buffer)
         }
         PeerMessage::Forwarded {
             request,
@@ -234,16 +172,7 @@ pub fn encode(
             result,
         } => {
             let mut encode = |result: &Result<Response, Refusal>| {
-                if version >= VERSION_OF_MESSAGES {
-                    let body = forward::Forwarded::new(*request, *index, header, result);
-                    return encoder.frame(label(KIND_FORWARDED), &body, &[], buffer);
-                }
-                let body = Forwarded {
-                    request: *request,
-                    index: index.0,
-                    header: header.to_mirror(),
-                    answer: result.to_mirror(),
-                };
+                let body = forward::Forwarded::new(*request, *index, header, result);
                 encoder.frame(label(KIND_FORWARDED), &body, &[], buffer)
             };
             match encode(result) {
@@ -359,32 +288,9 @@ pub fn decode(frame: &Frame, version: u8, shard: ShardId) -> Result<PeerMessage,
             let member = access::<Member>(&frame.archive)?;
             Ok(PeerMessage::Introduce(member.decode()?))
         }
-        KIND_FORWARD if version >= VERSION_OF_MESSAGES => forward::Forward::decode(&frame.archive),
-        KIND_USER_FORWARD if version >= VERSION_OF_MESSAGES => {
-            forward::UserForward::decode(&frame.archive)
-        }
-        KIND_FORWARD => {
-            let forward = access::<Forward>(&frame.archive)?;
-            Ok(PeerMessage::Forward {
-                request: forward.request.to_native(),
-                patience: Duration::from_nanos(forward.patience_nanos.to_native()),
-                term: None,
-                user: None,
-                body: forward.body.decode()?,
-            })
-        }
-        KIND_FORWARDED if version >= VERSION_OF_MESSAGES => {
-            forward::Forwarded::decode(&frame.archive)
-        }
-        KIND_FORWARDED => {
-            let forwarded = access::<Forwarded>(&frame.archive)?;
-            Ok(PeerMessage::Forwarded {
-                request: forwarded.request.to_native(),
-                index: Index(forwarded.index.to_native()),
-                header: forwarded.header.decode()?,
-                result: forwarded.answer.decode()?,
-            })
-        }
+        KIND_FORWARD => forward::Forward::decode(&frame.archive),
+        KIND_USER_FORWARD => forward::UserForward::decode(&frame.archive),
+        KIND_FORWARDED => forward::Forwarded::decode(&frame.archive),
         KIND_CHECKPOINT_OFFER => access::<checkpoint::Offer>(&frame.archive)?.message(),
         KIND_CHECKPOINT_BLOCK => {
             access::<checkpoint::Block>(&frame.archive)?.message(&frame.attachment)

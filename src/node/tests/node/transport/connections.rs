@@ -289,14 +289,12 @@ fn unknown_members() {
 #[test]
 fn old_build() {
     on_new_thread(|| async {
-        let mut old = config(A);
-        old.level = FeatureLevel::FIRST;
-        let mut a = Node::start_with(old, "127.0.0.1:0".parse().expect("an address"));
+        let mut a = Node::start(A);
         let mut b = Node::start(B);
         a.transport.set_peers(&[(B, vec![b.url()])]);
         a.reach(&mut b).await;
         b.transport.set_admission(Admission {
-            level: FeatureLevel(1),
+            level: FeatureLevel(FeatureLevel::NEWEST.0 + 1),
             ..Admission::default()
         });
         assert!(matches!(b.event().await, TransportEvent::Disconnected(A)));

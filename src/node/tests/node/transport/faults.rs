@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_engine::base::limits::{PEER_HANDSHAKE_TIMEOUT, PEER_PROMPT_QUEUED_BYTES_MAX};
-use kontiki_engine::base::{FeatureLevel, Index, LeaseId};
+use kontiki_engine::base::{Index, LeaseId};
 use kontiki_engine::shard::event::{
     Header, LeaseRequest, LeaseResponse, PeerMessage, Response, WriteRequest,
 };
@@ -24,13 +24,16 @@ const NEVER: Duration = Duration::from_hours(1);
 const PING_INTERVAL: Duration = Duration::from_millis(20);
 /// Checks that end a silent connection under [`impatient`].
 const SILENT_CHECKS: u32 = 10;
-/// Level of the last release without pings.
-const WITHOUT_PINGS: FeatureLevel = FeatureLevel(10);
 
 /// Replaces stalled connections quickly, and never closes them.
 fn patient(config: &mut TransportConfig) {
     config.ping_interval = PING_INTERVAL;
     config.silence_max = NEVER;
+}
+
+/// Never checks a connection, so a stuck one stays in use.
+fn unchecked(config: &mut TransportConfig) {
+    (config.ping_interval, config.silence_max) = (NEVER, 10 * NEVER);
 }
 
 /// Closes silent connections quickly.
@@ -177,7 +180,7 @@ fn offloads_in_both_directions() {
 fn offload_to_a_stuck_peer() {
     on_new_thread(|| async {
         let (mut a, mut b, proxy) = connected(|config| {
-            config.level = WITHOUT_PINGS;
+            unchecked(config);
             config.has_spare_cpus = true;
         })
         .await;
@@ -417,40 +420,6 @@ fn slow_is_not_dead() {
     });
 }
 
-/// Goal: an older build gets no ping, which it would take for an invalid frame, and its silence ends no connection.
-#[test]
-fn no_pings_with_an_older_build() {
-    for old in [A, B] {
-        on_new_thread(move || async move {
-            let (mut a, mut b, proxy) = connected(|config| {
-                impatient(config);
-                if config.member == old {
-                    config.level = WITHOUT_PINGS;
-                }
-            })
-            .await;
-            let (_a, _b, clock) = connected(patient).await;
-            let checks = 3 * u64::from(SILENT_CHECKS);
-            clock
-                .greeted(PROMPT)
-                .await
-                .wait_for_reads(FORTH, checks)
-                .await;
-            // The greeting.
-            assert_eq!(
-                proxy
-                    .greeted(ORDERED)
-                    .await
-                    .reads
-                    .clone()
-                    .map(|reads| reads.get()),
-                [1, 1]
-            );
-            check_paths(&mut a, &mut b).await;
-        });
-    }
-}
-
 fn renewal(request: u64, lease_count: usize) -> PeerMessage {
     PeerMessage::Forward {
         request,
@@ -465,7 +434,7 @@ fn renewal(request: u64, lease_count: usize) -> PeerMessage {
 #[test]
 fn renewals_are_prompt() {
     on_new_thread(|| async {
-        let (mut a, mut b, proxy) = connected(|config| config.level = WITHOUT_PINGS).await;
+        let (mut a, mut b, proxy) = connected(unchecked).await;
         let ordered = proxy.greeted(ORDERED).await;
         ordered.set(Mode::Hold);
         a.say(B, renewal(0, 1));

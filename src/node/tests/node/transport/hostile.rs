@@ -49,7 +49,7 @@ fn listening() -> Node {
 
 fn framed(message: &PeerMessage, shard: ShardId) -> Vec<u8> {
     let mut buffer = BytesMut::new();
-    encode(&mut FrameEncoder::new(), 1, shard, message, &mut buffer).expect("it fits");
+    encode(&mut FrameEncoder::new(), 2, shard, message, &mut buffer).expect("it fits");
     [
         &buffer[..],
         &Vec::from_iter(attachment(message).cloned()).concat(),
@@ -168,7 +168,7 @@ fn hostile_frames() {
                     socket.write_all(&bytes).expect("sent");
                     let mut reply = [0; 80];
                     socket.read_exact(&mut reply).expect("answered");
-                    assert_eq!((reply[10], reply[11]), (1, 0), "accepted");
+                    assert_eq!((reply[10], reply[11]), (2, 0), "accepted");
                     let _sent = socket.write_all(&[&good[..], &hostile].concat());
                     // Closed by the other side, politely or not.
                     let mut nothing = Vec::new();
@@ -195,7 +195,7 @@ fn connect(address: SocketAddr, hello: HandMade) -> TcpStream {
     socket.write_all(&hello.bytes()).expect("sent");
     let mut reply = [0; 80];
     socket.read_exact(&mut reply).expect("answered");
-    assert_eq!((reply[10], reply[11]), (1, 0), "accepted");
+    assert_eq!((reply[10], reply[11]), (2, 0), "accepted");
     socket
 }
 

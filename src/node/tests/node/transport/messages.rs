@@ -20,40 +20,37 @@ use kontiki_engine::raft::{
 };
 use kontiki_engine::shard::event::{
     Alarm, AlarmKind, AlarmRequest, CheckpointPosition, ForwardRange, Header, Member,
-    MembershipRefusal, MembershipRequest, MemoryReport, PeerMessage, Refusal, Response, Status,
+    MembershipRefusal, MembershipRequest, MemoryReport, PeerMessage, Refusal, Response,
     WriteRequest,
 };
 
-/// Every kind of message of a protocol version, with a name for it. None equals another.
-pub(crate) fn all(version: u8) -> Vec<(String, PeerMessage)> {
+/// Every kind of message, with a name for it. None equals another.
+pub(crate) fn all() -> Vec<(String, PeerMessage)> {
     let mut all = Vec::new();
     let mut add = |name: String, message| all.push((name, message));
     for (name, body) in bodies() {
         add(format!("raft {name}"), raft(body));
     }
-    if version > 1 {
-        add(
-            "raft durable notice".into(),
-            raft(Body::DurableNotice(Index(23))),
-        );
-    }
+    add(
+        "raft durable notice".into(),
+        raft(Body::DurableNotice(Index(23))),
+    );
     add("raft append".into(), append(5, &[3, 0, 40]));
     add("raft append nothing".into(), append(5, &[]));
     add("introduce".into(), PeerMessage::Introduce(member()));
-    for (name, body) in requests(version) {
+    for (name, body) in requests() {
         add(
             format!("forward {name}"),
             PeerMessage::Forward {
                 user: None,
                 request: 0x0102_0304_0506_0708,
                 patience: Duration::from_nanos(7_000_000_001),
-                // Version 1 names no term.
-                term: (version > 1).then_some(Term(9)),
+                term: Some(Term(9)),
                 body,
             },
         );
     }
-    for (name, result) in results(version) {
+    for (name, result) in results() {
         add(
             format!("forwarded {name}"),
             PeerMessage::Forwarded {
@@ -90,43 +87,41 @@ pub(crate) fn all(version: u8) -> Vec<(String, PeerMessage)> {
         },
     );
     add("checkpoint block".into(), block(&[0xc4; 21]));
-    if version > 1 {
-        add("late".into(), PeerMessage::Late);
-        add("priority".into(), PeerMessage::Priority(7));
-        let report = MemoryReport {
-            budget_bytes: 5 << 32,
-            capacity_bytes: 3 << 32,
-            may_lead: true,
-        };
-        add("memory".into(), PeerMessage::Memory(report));
-        let range = ForwardRange {
-            term: Term(9),
-            first: 3 << 32,
-            end: (3 << 32) + 5,
-        };
-        add(
-            "forwards overdue".into(),
-            PeerMessage::ForwardsOverdue(range),
-        );
-        let index = Index(41);
-        add(
-            "forwards closed".into(),
-            PeerMessage::ForwardsClosed { range, index },
-        );
-        add(
-            "forward in any term".into(),
-            PeerMessage::Forward {
-                request: 1,
-                patience: Duration::from_secs(7),
-                term: None,
-                user: None,
-                body: WriteRequest::Compact {
-                    revision: 2,
-                    physical: false,
-                },
+    add("late".into(), PeerMessage::Late);
+    add("priority".into(), PeerMessage::Priority(7));
+    let report = MemoryReport {
+        budget_bytes: 5 << 32,
+        capacity_bytes: 3 << 32,
+        may_lead: true,
+    };
+    add("memory".into(), PeerMessage::Memory(report));
+    let range = ForwardRange {
+        term: Term(9),
+        first: 3 << 32,
+        end: (3 << 32) + 5,
+    };
+    add(
+        "forwards overdue".into(),
+        PeerMessage::ForwardsOverdue(range),
+    );
+    let index = Index(41);
+    add(
+        "forwards closed".into(),
+        PeerMessage::ForwardsClosed { range, index },
+    );
+    add(
+        "forward in any term".into(),
+        PeerMessage::Forward {
+            request: 1,
+            patience: Duration::from_secs(7),
+            term: None,
+            user: None,
+            body: WriteRequest::Compact {
+                revision: 2,
+                physical: false,
             },
-        );
-    }
+        },
+    );
     all
 }
 
@@ -325,7 +320,7 @@ fn range(key: &'static str, end: &'static str) -> KeyRange {
     }
 }
 
-fn range_request(count_skipped: bool) -> RangeRequest {
+fn range_request() -> RangeRequest {
     RangeRequest {
         range: range("a", "z"),
         limit: 10,
@@ -335,7 +330,7 @@ fn range_request(count_skipped: bool) -> RangeRequest {
         serializable: true,
         keys_only: false,
         count_only: true,
-        count_skipped,
+        count_skipped: false,
         min_mod_revision: 12,
         max_mod_revision: 13,
         min_create_revision: 14,
@@ -370,7 +365,7 @@ fn compare(result: CompareResult, target: CompareTarget) -> Compare {
     }
 }
 
-fn txn_request(count_skipped: bool) -> TxnRequest {
+fn txn_request() -> TxnRequest {
     let nested = TxnRequest {
         success: vec![RequestOp::Put(put_request())],
         ..TxnRequest::default()
@@ -387,7 +382,7 @@ fn txn_request(count_skipped: bool) -> TxnRequest {
             compare(CompareResult::Unknown, CompareTarget::Lease(4)),
         ],
         success: vec![
-            RequestOp::Range(range_request(count_skipped)),
+            RequestOp::Range(range_request()),
             RequestOp::DeleteRange(delete_request()),
         ],
         failure: vec![RequestOp::Txn(nested)],
@@ -409,12 +404,12 @@ pub(crate) fn nested(depth: usize) -> TxnRequest {
     }
 }
 
-fn requests(version: u8) -> Vec<(&'static str, WriteRequest)> {
+fn requests() -> Vec<(&'static str, WriteRequest)> {
     let alarm = |request| WriteRequest::Alarm(request);
     vec![
         ("put", WriteRequest::Put(put_request())),
         ("delete", WriteRequest::DeleteRange(delete_request())),
-        ("txn", WriteRequest::Txn(txn_request(version == 1))),
+        ("txn", WriteRequest::Txn(txn_request())),
         (
             "compact",
             WriteRequest::Compact {
@@ -477,7 +472,7 @@ fn key_value() -> KeyValue {
     }
 }
 
-fn results(version: u8) -> Vec<(String, Result<Response, Refusal>)> {
+fn results() -> Vec<(String, Result<Response, Refusal>)> {
     let range = RangeResponse {
         kvs: vec![key_value(), KeyValue::default()],
         more: true,
@@ -500,7 +495,7 @@ fn results(version: u8) -> Vec<(String, Result<Response, Refusal>)> {
         responses: vec![
             ResponseOp::Range {
                 revision: 5,
-                response: range.clone(),
+                response: range,
             },
             ResponseOp::Put {
                 revision: 6,
@@ -513,25 +508,9 @@ fn results(version: u8) -> Vec<(String, Result<Response, Refusal>)> {
             ResponseOp::Txn(TxnResponse::default()),
         ],
     };
-    let status = Status {
-        lacks_vote: false,
-        is_downgraded: false,
-        db_size_bytes: 1,
-        db_size_in_use_bytes: 2,
-        db_size_quota_bytes: 3,
-        leader: MemberId(4),
-        raft_index: 5,
-        raft_term: 6,
-        raft_applied_index: 7,
-        alarms: vec![alarm],
-        is_learner: true,
-    };
     let mut members = vec![member(), Member::default()];
-    if version > 1 {
-        members.sort_by_key(|member| member.id);
-    }
+    members.sort_by_key(|member| member.id);
     let mut results: Vec<(String, _)> = vec![
-        ("range".into(), Ok(Response::Range(range))),
         ("put".into(), Ok(Response::Put(put))),
         (
             "put nothing before".into(),
@@ -540,11 +519,6 @@ fn results(version: u8) -> Vec<(String, Result<Response, Refusal>)> {
         ("delete".into(), Ok(Response::DeleteRange(delete))),
         ("txn".into(), Ok(Response::Txn(txn))),
         ("compact".into(), Ok(Response::Compact)),
-        ("status".into(), Ok(Response::Status(Box::new(status)))),
-        (
-            "member list".into(),
-            Ok(Response::MemberList(vec![member()])),
-        ),
         ("alarm".into(), Ok(Response::Alarm(vec![alarm]))),
         (
             "member added".into(),
@@ -559,10 +533,6 @@ fn results(version: u8) -> Vec<(String, Result<Response, Refusal>)> {
         ),
         ("read mode".into(), Ok(Response::ReadMode(ReadMode::Quorum))),
     ];
-    if version > 1 {
-        // Responses to requests that are not forwarded.
-        results.retain(|(name, _)| !["range", "status", "member list"].contains(&name.as_str()));
-    }
     for refusal in [
         Refusal::Keyspace(keyspace::KeyspaceError::KeyNotFound),
         Refusal::Keyspace(keyspace::KeyspaceError::LeaseNotFound),

@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use kontiki_engine::base::checksum::crc32c;
-use kontiki_engine::base::{ClusterId, Incarnation, MemberId, ShardId};
+use kontiki_engine::base::{ClusterId, FeatureLevel, Incarnation, MemberId, ShardId};
 use kontiki_engine::raft::Body;
 use kontiki_engine::shard::event::PeerMessage;
 use kontiki_replica::transport::{Transport, TransportConfig, TransportEvent};
@@ -193,6 +193,7 @@ pub(crate) fn number_of(message: &PeerMessage) -> u64 {
 #[derive(Clone, Copy)]
 pub(crate) struct HandMade {
     pub(crate) versions: (u8, u8),
+    pub(crate) level: FeatureLevel,
     pub(crate) path: u8,
     pub(crate) shard: u32,
     pub(crate) cluster: u64,
@@ -206,7 +207,8 @@ impl HandMade {
     /// One that is welcome.
     pub(crate) fn from(member: MemberId, wanted: MemberId) -> HandMade {
         HandMade {
-            versions: (1, 1),
+            versions: (2, 2),
+            level: FeatureLevel::NEWEST,
             path: 2,
             shard: SHARD.0,
             cluster: CLUSTER.0,
@@ -225,7 +227,7 @@ impl HandMade {
             bytes.extend(id.to_le_bytes());
         }
         bytes.extend(self.incarnation.to_le_bytes());
-        bytes.push(u8::from(self.committed));
+        bytes.extend([u8::from(self.committed), self.level.0]);
         bytes.resize(76, 0);
         bytes.extend(crc32c(&bytes).to_le_bytes());
         bytes

@@ -5,34 +5,26 @@
 
 use bytes::{Bytes, BytesMut};
 use kontiki_engine::base::limits::{CHECKPOINT_BLOCK_BYTES, PEER_FRAME_BYTES_MAX, TXN_NESTING_MAX};
-use kontiki_engine::base::{Incarnation, Index, LeaseId, ShardId, Term};
+use kontiki_engine::base::{Incarnation, Index, ShardId, Term};
 use kontiki_engine::frame::{
-    EncodeError, FRAME_HEADER_BYTES, Frame, FrameEncoder, FrameHeader, FrameLabel,
-    RECORD_HEADER_BYTES,
+    FRAME_HEADER_BYTES, Frame, FrameEncoder, FrameHeader, FrameLabel, RECORD_HEADER_BYTES,
 };
 use kontiki_engine::keyspace::request::{KeyValue, PutResponse};
 use kontiki_engine::raft::Body;
-use kontiki_engine::shard::event::{
-    Header, LeaseRequest, PeerMessage, Refusal, Response, WriteRequest,
-};
+use kontiki_engine::shard::event::{Header, PeerMessage, Refusal, Response, WriteRequest};
 use kontiki_etcd::api::forward::Unreadable;
 use kontiki_replica::transport::wire::{PROTOCOL_VERSIONS, WireError, attachment, decode, encode};
 
 use super::messages;
 
 const SHARD: ShardId = ShardId(3);
-/// Version of the tests about what all versions have in common.
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
 
 fn encoded(message: &PeerMessage) -> Vec<u8> {
-    encoded_as(VERSION, message)
-}
-
-fn encoded_as(version: u8, message: &PeerMessage) -> Vec<u8> {
     let mut buffer = BytesMut::new();
     let length = encode(
         &mut FrameEncoder::new(),
-        version,
+        VERSION,
         SHARD,
         message,
         &mut buffer,
@@ -58,51 +50,45 @@ fn decoded(bytes: &[u8]) -> Result<PeerMessage, WireError> {
     decode(&frame, frame.header.version, SHARD)
 }
 
-/// Every message of every version.
-fn all() -> impl Iterator<Item = (u8, String, PeerMessage)> {
-    (PROTOCOL_VERSIONS.0..=PROTOCOL_VERSIONS.1).flat_map(|version| {
-        let messages = messages::all(version).into_iter();
-        messages.map(move |(name, message)| (version, name, message))
-    })
-}
-
 /// Goal: every message is read back as it was, and the same one always gives the same bytes.
 #[test]
 fn there_and_back() {
-    for (version, name, message) in all() {
-        let bytes = encoded_as(version, &message);
+    for (name, message) in messages::all() {
+        let bytes = encoded(&message);
         let back = decoded(&bytes).expect(&name);
         assert_eq!(format!("{back:?}"), format!("{message:?}"), "{name}");
-        assert_eq!(encoded_as(version, &back), bytes, "{name}");
+        assert_eq!(encoded(&back), bytes, "{name}");
     }
 }
 
 /// Goal: the bytes of every message stay what they are in its version.
 #[test]
 fn golden() {
-    assert_eq!(PROTOCOL_VERSIONS, (1, 2), "each version has a golden file");
-    for version in [1, 2] {
-        let written: String = messages::all(version)
-            .iter()
-            .map(|(name, message)| {
-                let hex: String = encoded_as(version, message)
-                    .iter()
-                    .map(|byte| format!("{byte:02x}"))
-                    .collect();
-                format!("{name}\n  {hex}\n")
-            })
-            .collect();
-        let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/node/transport/golden");
-        let path = format!("{directory}/messages-v{version}.txt");
-        if std::env::var("KONTIKI_GOLDEN").is_ok_and(|wanted| wanted == version.to_string()) {
-            std::fs::write(&path, &written).expect("the golden file is writable");
-        }
-        let golden = std::fs::read_to_string(&path).expect("the golden file is there");
-        for (written, golden) in written.lines().zip(golden.lines()) {
-            assert_eq!(written, golden);
-        }
-        assert_eq!(written.lines().count(), golden.lines().count());
+    assert_eq!(
+        PROTOCOL_VERSIONS,
+        (VERSION, VERSION),
+        "each version has a golden file"
+    );
+    let written: String = messages::all()
+        .iter()
+        .map(|(name, message)| {
+            let hex: String = encoded(message)
+                .iter()
+                .map(|byte| format!("{byte:02x}"))
+                .collect();
+            format!("{name}\n  {hex}\n")
+        })
+        .collect();
+    let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/node/transport/golden");
+    let path = format!("{directory}/messages-v{VERSION}.txt");
+    if std::env::var("KONTIKI_GOLDEN").is_ok_and(|wanted| wanted == VERSION.to_string()) {
+        std::fs::write(&path, &written).expect("the golden file is writable");
     }
+    let golden = std::fs::read_to_string(&path).expect("the golden file is there");
+    for (written, golden) in written.lines().zip(golden.lines()) {
+        assert_eq!(written, golden);
+    }
+    assert_eq!(written.lines().count(), golden.lines().count());
 }
 
 /// Goal: the records of an append are pieces of what was received, not copies.
@@ -127,7 +113,7 @@ fn records_are_not_copied() {
 fn other_frames() {
     let frame = opened(&encoded(&messages::heartbeat(1)));
     assert_eq!(
-        decode(&frame, 2, SHARD).err(),
+        decode(&frame, VERSION + 1, SHARD).err(),
         Some(WireError::Version(VERSION))
     );
     assert_eq!(
@@ -256,7 +242,7 @@ fn numbers_nobody_reached() {
 /// Goal: transactions nest as deep as requests may, and deeper ones are refused without harm to the stack.
 #[test]
 fn nesting() {
-    let forwarded = |version, depth| {
+    let forwarded = |depth| {
         let forward = PeerMessage::Forward {
             request: 1,
             patience: Default::default(),
@@ -264,50 +250,13 @@ fn nesting() {
             user: None,
             body: WriteRequest::Txn(messages::nested(depth)),
         };
-        decoded(&encoded_as(version, &forward))
+        decoded(&encoded(&forward))
     };
-    assert!(forwarded(1, 60).is_ok());
-    assert!(forwarded(2, TXN_NESTING_MAX).is_ok());
+    assert!(forwarded(TXN_NESTING_MAX).is_ok());
     assert_eq!(
-        forwarded(2, TXN_NESTING_MAX + 1).err(),
+        forwarded(TXN_NESTING_MAX + 1).err(),
         Some(WireError::Unreadable(Unreadable))
     );
-}
-
-/// Goal: requests that a member of the first release cannot read are not sent to it.
-#[test]
-fn new_requests_need_version_2() {
-    let revocation = LeaseRequest::Revoke(LeaseId(7));
-    for body in [
-        WriteRequest::Txn(messages::nested(61)),
-        WriteRequest::Lease(revocation),
-    ] {
-        let forward = PeerMessage::Forward {
-            request: 1,
-            patience: Default::default(),
-            term: None,
-            user: None,
-            body,
-        };
-        let mut buffer = BytesMut::new();
-        let encoded = encode(&mut FrameEncoder::new(), 1, SHARD, &forward, &mut buffer);
-        assert_eq!((encoded, buffer.len()), (Err(EncodeError::Body), 0));
-    }
-}
-
-/// Goal: a forward that holds for one term only is not sent to a member that would take it in any.
-#[test]
-fn a_term_needs_version_2() {
-    let forward = PeerMessage::Forward {
-        request: 1,
-        patience: Default::default(),
-        term: Some(Term(9)),
-        user: None,
-        body: WriteRequest::Txn(messages::nested(1)),
-    };
-    let mut buffer = BytesMut::new();
-    let encoded = encode(&mut FrameEncoder::new(), 1, SHARD, &forward, &mut buffer);
-    assert_eq!((encoded, buffer.len()), (Err(EncodeError::Body), 0));
 }
 
 /// Goal: an answer that fits into no frame says that the outcome is not known instead.
@@ -326,34 +275,32 @@ fn large_answers() {
             prev_kv: Some(Box::new(kv)),
         })),
     };
-    for version in [1, 2] {
-        let back = decoded(&encoded_as(version, &answer)).expect("sound");
-        assert!(matches!(
-            back,
-            PeerMessage::Forwarded {
-                request: 4,
-                index: Index(5),
-                result: Err(Refusal::TimedOut),
-                ..
-            }
-        ));
-    }
+    let back = decoded(&encoded(&answer)).expect("sound");
+    assert!(matches!(
+        back,
+        PeerMessage::Forwarded {
+            request: 4,
+            index: Index(5),
+            result: Err(Refusal::TimedOut),
+            ..
+        }
+    ));
 }
 
 /// Goal: archives that were cut or have a flipped bit, with checksums that hold, are refused or are some
 /// other message, and never a panic.
 #[test]
 fn hostile_archives() {
-    for (version, _, message) in all() {
-        let frame = opened(&encoded_as(version, &message));
+    for (_, message) in messages::all() {
+        let frame = opened(&encoded(&message));
         let attempt = |archive: &[u8]| {
             let mut hostile = frame.clone();
             hostile.archive = Bytes::copy_from_slice(archive);
-            if let Ok(message) = decode(&hostile, version, SHARD) {
+            if let Ok(message) = decode(&hostile, VERSION, SHARD) {
                 // What is believed can be said again.
                 let mut buffer = BytesMut::new();
                 let mut encoder = FrameEncoder::new();
-                encode(&mut encoder, version, SHARD, &message, &mut buffer).expect("it fits");
+                encode(&mut encoder, VERSION, SHARD, &message, &mut buffer).expect("it fits");
             }
         };
         let mut archive = frame.archive.to_vec();
@@ -371,12 +318,12 @@ fn hostile_archives() {
 /// Goal: a kind cannot be taken for another one: archives are refused or read, but never out of bounds.
 #[test]
 fn kinds_confused() {
-    for (version, _, message) in all() {
-        let frame = opened(&encoded_as(version, &message));
+    for (_, message) in messages::all() {
+        let frame = opened(&encoded(&message));
         for kind in 0..=255 {
             let mut confused = frame.clone();
             confused.header.kind = kind;
-            drop(decode(&confused, version, SHARD));
+            drop(decode(&confused, VERSION, SHARD));
         }
     }
     let label = FrameLabel {
