@@ -499,7 +499,6 @@ impl Member {
             write_keys_max: WRITE_KEYS_DEFAULT,
             lease_checkpoint_interval: flags.lease_checkpoint_interval,
             adapts_timeouts: flags.adapts_timeouts,
-            adapts_with_old_builds: false,
             retransmission_ms: RETRANSMISSION_MS_SHORT,
             // Another one with each start.
             leader_priority: if conditions.has_priorities {

@@ -104,10 +104,6 @@ pub struct Batch {
 }
 
 impl Batch {
-    pub(crate) fn has_bump_marker(&self) -> bool {
-        self.versions.iter().any(|version| version.key.is_empty())
-    }
-
     #[must_use]
     pub fn size_bytes(&self) -> usize {
         let versions = self.versions.iter().map(Version::size_bytes);

@@ -33,7 +33,7 @@ pub enum Effect {
         /// The new floor, a main revision: the oldest that stays readable.
         revision: i64,
     },
-    /// Grants a lease. Written from [`Feature::Leases`](crate::base::Feature::Leases) on, like the next one.
+    /// Grants a lease.
     GrantLease {
         /// Id that no lease has.
         id: i64,
@@ -45,23 +45,21 @@ pub enum Effect {
         /// Id of the lease.
         id: i64,
     },
-    /// Copies a lease of the root shard into a prefix shard. Written from [`Feature::Shards`](crate::base::Feature::Shards) on.
+    /// Copies a lease of the root shard into a prefix shard.
     AdoptLease {
         id: i64,
         ttl_seconds: i64,
         generation: u64,
     },
-    /// Records the time that is left to a lease, for the next leader. Written from
-    /// [`Feature::LeaseCheckpoints`](crate::base::Feature::LeaseCheckpoints) on.
+    /// Records the time that is left to a lease, for the next leader.
     CheckpointLease {
         id: i64,
         /// Zero clears the record. See [`Lease::remaining_seconds`](super::leases::Lease::remaining_seconds).
         remaining_seconds: i64,
     },
-    /// Changes the store of the v2 API. Written from [`Feature::V2`](crate::base::Feature::V2) on.
+    /// Changes the store of the v2 API.
     V2(Box<super::v2::Change>),
-    /// Writes a version of another store at its own revision. Later effects of the entry continue that revision. Written
-    /// from [`Feature::Migration`](crate::base::Feature::Migration) on.
+    /// Writes a version of another store at its own revision. Later effects of the entry continue that revision.
     Copy(Box<super::copy::Version>),
 }
 

@@ -65,7 +65,7 @@ impl Raft {
     /// Returns whether read rounds ask the notified followers, and do not take the highest notice for granted. A
     /// follower that is being removed could not be asked.
     pub(super) fn doubts_notices(&self) -> bool {
-        self.has_stalled_notice() && !self.has_older_builds && !self.has_change_in_progress()
+        self.has_stalled_notice() && !self.has_change_in_progress()
     }
 
     /// Returns the followers that may have committed more than this leader, each with the highest such index. Learners

@@ -136,10 +136,6 @@ pub struct Raft {
     /// Time until which a leader that handed over waits for its successor to lead.
     successor_deadline: Option<Instant>,
     reads: Reads,
-    /// See [`Raft::set_older_builds`].
-    has_older_builds: bool,
-    /// See [`Raft::allow_resumption`].
-    may_resume: bool,
     /// Time of this member's last resumption, in any term.
     resumed_at: Option<Instant>,
     identity: Identity,
@@ -211,8 +207,6 @@ impl Raft {
             leading: Leading::default(),
             successor_deadline: None,
             reads: Reads::default(),
-            has_older_builds: false,
-            may_resume: true,
             resumed_at: None,
             identity: Identity::new(config.confirmed, config.incarnations),
             outages: Outages::default(),

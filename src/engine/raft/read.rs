@@ -79,13 +79,6 @@ impl Raft {
         self.reads.next()
     }
 
-    /// Tells whether a member may run a build below [`Feature::ReadPromises`](crate::base::Feature::ReadPromises). Such
-    /// a follower promises only its own timeout, and reports too little of its log after a restart. So every read then
-    /// takes a round, and waits for all durable notices.
-    pub fn set_older_builds(&mut self, has_older_builds: bool) {
-        self.has_older_builds = has_older_builds;
-    }
-
     /// Begins a round if reads wait for one and none is in progress.
     pub(super) fn start_read_round(&mut self, outputs: &mut Vec<Output>) {
         // The silent members may have left the group, and with them the last one that could respond.
@@ -160,7 +153,6 @@ impl Raft {
         let committed = self.memberships.committed(self.hard_state.commit);
         let lease = committed.read_mode == ReadMode::Lease
             && self.membership().read_mode == ReadMode::Lease
-            && !self.has_older_builds
             && !self.leading.lease_forfeited;
         lease && self.now.since(self.quorum_heartbeat_acked()) < self.lease_duration()
     }

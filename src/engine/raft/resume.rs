@@ -26,11 +26,6 @@ use crate::base::{Index, MemberId};
 const RESUMPTION_TIMEOUTS: u32 = 10;
 
 impl Raft {
-    /// Tells whether all members know [`Feature::Resumption`](crate::base::Feature::Resumption).
-    pub fn allow_resumption(&mut self, is_allowed: bool) {
-        self.may_resume = is_allowed;
-    }
-
     /// Steps down, and schedules the attempts to lead again.
     pub(super) fn on_quorum_lost(&mut self, outputs: &mut Vec<Output>) {
         let leading = std::mem::take(&mut self.leading);
@@ -43,11 +38,9 @@ impl Raft {
             // With the longest log, this member would win the election between two stalls.
             self.election.leaderless.awaited = Some(self.running_voters(&leading));
             self.campaign_after(pause / 2);
-        } else if self.may_resume {
+        } else {
             self.election.leaderless.suspended = Some(leading);
             self.pre_campaign(outputs);
-        } else {
-            self.schedule_retry();
         }
     }
 

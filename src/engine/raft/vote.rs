@@ -220,13 +220,9 @@ impl Raft {
     /// candidate.
     fn waits_after_restart(&self) -> bool {
         let since_start = self.started.map_or(Duration::ZERO, |at| self.now.since(at));
-        let promise = match self.has_older_builds {
-            true => self.timeout_ceiling(),
-            false => LEASE_PROMISE,
-        };
         self.membership().read_mode == ReadMode::Lease
             && !self.is_only_committed_voter()
-            && since_start < promise
+            && since_start < LEASE_PROMISE
     }
 
     /// Returns whether a leader sent a message within an election timeout, so that no other one is needed

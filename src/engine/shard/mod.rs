@@ -34,8 +34,7 @@ use std::time::Duration;
 use self::activity::Activity;
 use self::event::{
     AuthResponse, Caller, ClientRequest, Effects, EndReason, Event, Header, Identity, KnownMembers,
-    LeaseRequest, LocalRequest, Member, MembershipRequest, MigrationStep, Notice, Refusal, Request,
-    Response, WriteRequest,
+    LeaseRequest, LocalRequest, Member, Notice, Refusal, Request, Response, WriteRequest,
 };
 use self::group::Group;
 use self::group::consensus::has_others;
@@ -63,9 +62,9 @@ pub use self::state::{cluster, replay, salvage};
 use self::storage::Storage;
 pub use self::storage::checkpoints;
 use self::storage::checkpoints::CheckpointLimits;
-use crate::base::limits::{RESPONSE_ESTIMATE_KEYS_MAX, SHARD_QUEUE_REQUESTS_MAX};
+use crate::base::limits::RESPONSE_ESTIMATE_KEYS_MAX;
 use crate::base::planted::{Defect, Planted};
-use crate::base::{Feature, FeatureLevel, Incarnation, Index, Instant, MemberId, ShardId, Term};
+use crate::base::{FeatureLevel, Incarnation, Index, Instant, MemberId, ShardId, Term};
 use crate::keyspace::auth::{self, AuthError};
 use crate::keyspace::steps::Steps;
 use crate::raft::{self, Output, Raft, Windows};
@@ -84,8 +83,7 @@ pub struct Settings {
     pub member: Member,
     /// The cluster version this member supports.
     pub version: (u32, u32),
-    /// Highest feature level that this build knows: [`FeatureLevel::NEWEST`], lower only where a test plays an older
-    /// build.
+    /// Highest feature level that this build knows: [`FeatureLevel::NEWEST`], unless a test plays another build.
     pub level: FeatureLevel,
     /// `--quota-backend-bytes` in force; `None` is no quota.
     pub quota_bytes: Option<u64>,
@@ -115,8 +113,6 @@ pub struct Settings {
     pub heartbeat_interval: Duration,
     /// `--adaptive-timeouts`.
     pub adapts_timeouts: bool,
-    /// Whether that flag was given. Otherwise it waits until no member runs a build in which an election fails writes.
-    pub adapts_with_old_builds: bool,
     /// Shortest time after which the kernel resends a lost segment to a peer.
     pub retransmission_ms: u64,
     /// `--leader-priority`.
@@ -410,8 +406,6 @@ impl Shard {
         self.storage.checkpoints.tick(now);
         self.requests.forwards.tick();
         self.delays.tick(&self.raft, now);
-        self.raft
-            .allow_resumption(self.may_write(Feature::Resumption));
         self.raft.tick(now, &mut self.outputs);
         self.chase_overdue_forwards(now);
         self.tick_renewals(now);
@@ -422,7 +416,6 @@ impl Shard {
         self.hand_over_for_deleted_files(now);
         self.tick_budgets(now);
         self.tick_membership();
-        self.take_early_writes();
         self.adapt_timeouts(now);
         self.tick_priority(now);
         self.group.leaderless.tick(&self.raft, now);
@@ -464,15 +457,11 @@ impl Shard {
                 self.answer(origin, result);
             }
             Request::Write(mut request) => {
-                if let Err(refusal) = self.prepare(&origin, &mut request) {
-                    if self.awaits_first_level()
-                        && matches!(origin, Origin::Client(_))
-                        && self.requests.early_writes.len() < SHARD_QUEUE_REQUESTS_MAX
-                    {
-                        let key = self.requests.add(origin, deadline, Awaits::Evaluation);
-                        return self.requests.early_writes.push((key, caller, request));
-                    }
-                    return self.refuse(origin, refusal);
+                // A member that forwards a grant compares its entry with what it has sent.
+                if let WriteRequest::Lease(LeaseRequest::Grant { ttl_seconds, .. }) = &mut request
+                    && matches!(origin, Origin::Client(_))
+                {
+                    *ttl_seconds = (*ttl_seconds).max(self.lease_seconds_min());
                 }
                 if let WriteRequest::Lease(LeaseRequest::KeepAlive(leases)) = request {
                     return self.take_renewal(origin, deadline, caller, leases);
@@ -514,32 +503,6 @@ impl Shard {
             LocalRequest::Checkpoint => return self.take_backup(origin, deadline, caller.clone()),
         };
         self.answer(origin, Ok(response));
-    }
-
-    /// Decides what the member that the client has reached decides about a write.
-    fn prepare(&self, origin: &Origin, request: &mut WriteRequest) -> Result<(), Refusal> {
-        let feature = match request {
-            WriteRequest::Auth(_) => Feature::Auth,
-            WriteRequest::Lease(_) => Feature::Leases,
-            WriteRequest::Downgrade(_) => Feature::Downgrade,
-            WriteRequest::V2(_) => Feature::V2,
-            WriteRequest::Membership(MembershipRequest::Timeouts { .. }) => Feature::TimeoutPolicy,
-            WriteRequest::Migrate(step) => match &**step {
-                MigrationStep::Copy { batch, .. } if batch.has_bump_marker() => Feature::BumpMarker,
-                _ => Feature::Migration,
-            },
-            _ => return Ok(()),
-        };
-        if !self.may_write(feature) {
-            return Err(Refusal::OldBuild);
-        }
-        // A member that forwards a grant compares its entry with what it has sent.
-        if let WriteRequest::Lease(LeaseRequest::Grant { ttl_seconds, .. }) = request
-            && matches!(origin, Origin::Client(_))
-        {
-            *ttl_seconds = (*ttl_seconds).max(self.lease_seconds_min());
-        }
-        Ok(())
     }
 
     /// Forgets what was in flight to a peer, its delays and its build.

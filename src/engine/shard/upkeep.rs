@@ -13,9 +13,7 @@ use crate::base::limits::{
     SLICE_READS_STEPS, SLICE_RECLAIM_STEPS,
 };
 use crate::base::planted::Defect;
-use crate::base::{Feature, Index, Instant};
-use crate::keyspace::auth::AuthError;
-use crate::keyspace::request::KeyspaceError;
+use crate::base::{Index, Instant};
 use crate::keyspace::steps::Steps;
 use crate::wal::CommitStep;
 
@@ -65,8 +63,6 @@ impl Shard {
 
     /// Carries out the decisions of consensus.
     fn flush_consensus(&mut self, now: Instant) {
-        let has_older_builds = !self.may_write(Feature::ReadPromises);
-        self.raft.set_older_builds(has_older_builds);
         self.raft.flush(now, &mut self.outputs);
         if !self.outputs.is_empty() {
             self.follow_raft(IncomingEntries::default());
@@ -96,6 +92,7 @@ impl Shard {
 
     /// Turns queued writes into entries at a leader, and into forwards at a follower.
     fn advance_head(&mut self, now: Instant, steps: &mut Steps) {
+        self.retry_baseline();
         if self.storage.repair.is_due() {
             self.repair_log();
         }
@@ -230,7 +227,6 @@ impl Shard {
     }
 
     fn route_responses(&mut self, effects: &mut Effects) {
-        let knows_limits = self.may_write(Feature::WriteLimits);
         let now = self.requests.pending.now;
         for response in self.requests.outgoing.drain(..) {
             match response.to {
@@ -251,10 +247,6 @@ impl Shard {
                     // The request may be its own removal.
                     let is_removed = self.state.cluster.is_removed(member);
                     let result = match response.result {
-                        Err(
-                            Refusal::Auth(AuthError::TooManyLookups)
-                            | Refusal::Keyspace(KeyspaceError::Limit(_)),
-                        ) if !knows_limits => Err(Refusal::TooLarge),
                         // The refusal speaks of this member, and the client has reached another.
                         Err(Refusal::FilesDeleted) => Err(Refusal::Corrupt),
                         result => result,

@@ -249,8 +249,6 @@ pub struct RaftSettings {
     pub pre_vote: bool,
     /// Whether the leader shortens the election timeout by what it measures.
     pub adapts_timeouts: bool,
-    /// Whether it does so during an upgrade too.
-    pub adapts_with_old_builds: bool,
     pub leader_priority: u32,
 }
 

@@ -327,7 +327,6 @@ impl Checker<'_> {
         RaftSettings {
             election_timeout: Duration::from_millis(election_ms),
             heartbeat_interval: Duration::from_millis(heartbeat_ms),
-            adapts_with_old_builds: is_given,
             adapts_timeouts: (is_default || is_given) && self.settings.bool("adaptive-timeouts"),
             leader_priority: u32::try_from(self.settings.uint("leader-priority"))
                 .unwrap_or(u32::MAX),

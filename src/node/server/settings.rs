@@ -127,7 +127,6 @@ pub(super) fn shard_settings(
         election_timeout: config.raft.election_timeout,
         heartbeat_interval: config.raft.heartbeat_interval,
         adapts_timeouts: config.raft.adapts_timeouts,
-        adapts_with_old_builds: config.raft.adapts_with_old_builds,
         leader_priority: config.raft.leader_priority,
         retransmission_ms: kontiki_runtime::io::retransmission::shortest_ms(),
         pre_vote: config.raft.pre_vote,

@@ -6,15 +6,17 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use kontiki_engine::base::FeatureLevel;
 use kontiki_harness::client::{CallError, block_on};
 use kontiki_harness::messages::{RANGE, RangeRequest, RangeResponse};
+use kontiki_harness::server::Starting;
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 
 use crate::cluster::follow::{Follower, files};
-use crate::cluster::group::{Group, client_command, eventually, put};
+use crate::cluster::group::{Group, client_command, eventually, put, wait_for};
 
 /// Members of an archive: name, directory and peer port. The port is part of the data, as other members know it. No
 /// other test takes it.
@@ -28,7 +30,7 @@ fn unpack(archive: &str, count: usize, flags: &[&str]) -> Group {
     group
 }
 
-/// Starts this version on the directories of an archive.
+/// Starts this version on the directories of an archive. Of three members, two must serve before the third starts.
 fn start(archive: &str, members: Members<'_>, flags: &[&str]) -> Group {
     let mut group = unpack(archive, members.len(), flags);
     let listed: Vec<String> = members
@@ -42,8 +44,41 @@ fn start(archive: &str, members: Members<'_>, flags: &[&str]) -> Group {
         options.peer_port = *port;
         options.initial_cluster = listed.join(",");
     }
+    if members.len() == 3 {
+        check_bare_majority(&mut group);
+    }
     group.start_missing();
+    for member in 0..members.len() {
+        await_oldest_level(&group, member);
+    }
     group
+}
+
+/// Starts two members, and asserts that each reaches the oldest level and takes a write. No revision is added.
+fn check_bare_majority(group: &mut Group) {
+    let starting = [0, 1].map(|member| Starting::begin(&group.options[member]).expect("a start"));
+    for (member, starting) in starting.into_iter().enumerate() {
+        group.servers[member] = Some(starting.wait().expect("a start"));
+        await_oldest_level(group, member);
+    }
+    let granted = run_as_root(group, 0, "ctl lease grant 60");
+    let id = granted.split(' ').nth(1).expect(&granted);
+    run_as_root(group, 1, &format!("ctl lease revoke {id}"));
+}
+
+/// Waits until each shard of a member has at least the oldest level that this version works with.
+fn await_oldest_level(group: &Group, member: usize) {
+    wait_for(|| {
+        let page = group.page(member, "/metrics");
+        let series = page
+            .lines()
+            .filter(|line| line.starts_with("kontiki_feature_level"));
+        let levels = series.map(|line| line.rsplit(' ').next()?.parse().ok().map(FeatureLevel));
+        match levels.min().flatten() {
+            Some(lowest) if lowest >= FeatureLevel::OLDEST => Ok(()),
+            lowest => Err(format!("member {member} has level {lowest:?}")),
+        }
+    });
 }
 
 /// Starts a lone member from a snapshot or a backup of an archive.

@@ -347,8 +347,8 @@ impl AuthTable {
             .fold(0, u64::wrapping_add)
     }
 
-    /// Returns the changes that make this table of a new one. A table that never changed has none, so that older builds
-    /// read its checkpoints.
+    /// Returns the changes that make this table of a new one. A table that never changed has none, so that its
+    /// checkpoints are the same in all releases.
     #[must_use]
     pub fn changes(&self) -> Vec<Change> {
         let mut changes = Vec::new();

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::base::planted::Defect;
-use crate::base::{Feature, Instant, MemberId};
+use crate::base::{Instant, MemberId};
 use crate::raft::{Role, majority_size, majority_value};
 use crate::shard::Shard;
 use crate::shard::event::{MemoryReport, Notice, PeerMessage};
@@ -51,10 +51,6 @@ pub(crate) struct Budgets {
 impl Budgets {
     pub(crate) fn majority_bytes(&self) -> u64 {
         self.majority_bytes.unwrap_or(u64::MAX)
-    }
-
-    pub(crate) fn has_report(&self, id: MemberId) -> bool {
-        self.reports.contains_key(&id)
     }
 
     pub(super) fn may_lead(&self, id: MemberId) -> bool {
@@ -100,25 +96,20 @@ impl Shard {
 
     /// Sends a report ahead of a vote, so that the candidate has it before its first write.
     pub(super) fn report_to_candidate(&mut self, candidate: MemberId) {
-        if self.may_write(Feature::MemoryReports) {
-            let report = PeerMessage::Memory(self.own_report());
-            self.group.messages.push((candidate, report));
-        }
+        let report = PeerMessage::Memory(self.own_report());
+        self.group.messages.push((candidate, report));
     }
 
     pub(in crate::shard) fn tick_budgets(&mut self, now: Instant) {
-        let has_reports = self.may_write(Feature::MemoryReports);
         let reports = &mut self.group.budgets.reports;
-        reports.retain(|id, _| has_reports && self.raft.membership().contains(*id));
+        reports.retain(|id, _| self.raft.membership().contains(*id));
         if self.raft.role() == Role::Leader {
             let voters = self.other_voters().map(|(id, _)| id);
             let unfit = voters.filter(|id| !self.is_fit_to_lead(*id)).collect();
             self.raft.set_unfit(unfit);
             self.update_majority_capacity(now);
             self.hand_over_if_full(now);
-        } else if let Some(leader) = self.raft.leader()
-            && has_reports
-        {
+        } else if let Some(leader) = self.raft.leader() {
             self.report_budget(leader, now);
         }
     }
@@ -213,7 +204,6 @@ impl Shard {
         let own = self.own_report();
         let successor = self.larger_successor(own, now);
         let may_find_one = now.since(self.group.budgets.since) < FIRST_REPORTS_WAIT
-            && self.may_write(Feature::MemoryReports)
             && self
                 .other_voters()
                 .any(|(_, report)| report.is_none_or(|report| report.is_larger_than(own)));
@@ -240,20 +230,13 @@ impl Shard {
         let has_room = |report: MemoryReport| {
             report.is_larger_than(own) && report.capacity_bytes > needed_bytes
         };
-        // An older build may have less room, so it takes over only when writes fail here.
-        let assumes_room =
-            !self.may_write(Feature::MemoryReports) && self.storage.memory.has_exhausted_own();
         let larger = self.other_voters().filter(|&(id, report)| {
-            self.raft.is_recently_active(id) && report.map_or(assumes_room, has_room)
+            self.raft.is_recently_active(id) && report.is_some_and(has_room)
         });
         if larger.clone().count() < majority_size(self.raft.membership().voters.len()) {
             return None;
         }
-        // Without reports, only an older build is sure not to hand the leadership back.
-        let eligible = larger.filter(|&(id, report)| {
-            (report.is_some() || self.has_older_build(id, Feature::MemoryReports))
-                && self.may_take_over(id)
-        });
+        let eligible = larger.filter(|&(id, _)| self.may_take_over(id));
         let best = eligible.max_by_key(|&(id, report)| {
             let is_untried = asked.is_none_or(|(last, _)| last != id);
             (

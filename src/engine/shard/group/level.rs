@@ -2,6 +2,9 @@
 //!
 //! Members announce the level of their build with each connection, so a member that was started again with an older
 //! build is noticed. Must never lower a level: the log may hold entries that need it.
+//!
+//! A new or restored cluster, and old data, begin below [`FeatureLevel::OLDEST`]. No older peer is admitted, so the first
+//! leader logs that level without waiting for any member, also during a downgrade.
 
 use std::collections::BTreeMap;
 
@@ -28,38 +31,6 @@ impl Shard {
     #[must_use]
     pub fn may_write(&self, feature: Feature) -> bool {
         self.state.cluster.feature_level_at_head() >= feature.level()
-    }
-
-    /// Returns whether a connected member's build lacks a feature that this build has.
-    pub(super) fn has_older_build(&self, member: MemberId, feature: Feature) -> bool {
-        let announced = self.group.announced.0.get(&member);
-        self.settings.level >= feature.level()
-            && announced.is_some_and(|level| *level < feature.level())
-    }
-
-    /// Returns whether this member has yet to learn the level of a new cluster, and knows of no older build.
-    pub(crate) fn awaits_first_level(&self) -> bool {
-        let mut levels = self
-            .group
-            .announced
-            .0
-            .values()
-            .chain([&self.settings.level]);
-        self.state.cluster.feature_level_at_head() == FeatureLevel::default()
-            && self.state.keyspace.head_revision() == 1
-            && levels.all(|level| *level >= FeatureLevel::NEWEST)
-    }
-
-    /// Takes the writes that have waited for the first level, once it is known.
-    pub(crate) fn take_early_writes(&mut self) {
-        if self.awaits_first_level() && !self.stopping {
-            return;
-        }
-        for (key, caller, write) in std::mem::take(&mut self.requests.early_writes) {
-            if let Some(pending) = self.requests.pending.remove(key) {
-                self.take(pending.origin, pending.deadline, caller, write.into());
-            }
-        }
     }
 
     /// Notes what a member's connection announces. Connections of other directories than the member's do not count.
@@ -113,50 +84,35 @@ impl Shard {
         }
     }
 
-    /// Returns whether the cluster was founded without this first member. It must not keep the cluster from having leases
-    /// and users, so it has to start with a build as new as the others.
-    fn is_missing_founder(&self, member: &Member) -> bool {
-        let mut first = self.settings.initial_members.iter();
-        member.name.is_empty()
-            && self.raft.incarnation_of(member.id).is_none()
-            && first.any(|first| first.id == member.id)
-    }
-
     /// Raises the cluster's level to the highest that all members know. Only for a leader.
     pub(crate) fn raise_level(&mut self) {
-        let own = self.raft.id();
-        let level_of = |member: &Member| {
-            let announced = self.group.announced.0.get(&member.id).copied();
-            if member.id == own || announced.is_none() && self.is_missing_founder(member) {
-                return self.settings.level;
-            }
-            announced.unwrap_or_default()
-        };
-        let members = self.state.cluster.members_at_head();
-        let Some(common) = members.map(level_of).min() else {
-            return;
-        };
-        // Older builds cannot be members of a cluster with prefixes.
-        let common = if self.settings.prefixes.is_empty() {
-            common
-        } else {
-            common.max(Feature::Shards.level())
+        let level_of = |member: &Member| match member.id == self.raft.id() {
+            true => Some(self.settings.level),
+            false => self.group.announced.0.get(&member.id).copied(),
         };
         let cluster = &self.state.cluster;
-        let mut level = cluster.feature_level_at_head();
+        // A silent member has no level, which is less than any.
+        let common = cluster.members_at_head().map(level_of).min().flatten();
+        let wanted = common.filter(|_| !cluster.is_downgraded_at_head());
+        let wanted = wanted.unwrap_or_default().max(FeatureLevel::OLDEST);
         let mut changes = Vec::new();
-        if common > level && !cluster.is_downgraded_at_head() {
-            level = common;
-            changes.push(ClusterChange::FeatureLevel(level));
+        if wanted > cluster.feature_level_at_head() {
+            changes.push(ClusterChange::FeatureLevel(wanted));
         }
-        // A restored state may have this level from the start.
-        if level >= Feature::Founding.level() && cluster.founding_at_head() == 0 {
+        if cluster.founding_at_head() == 0 {
             let number = Prng::from_seed(self.settings.seed).next_u64().max(1);
             changes.push(ClusterChange::Founding(number));
         }
         if !changes.is_empty() {
             // Without room in the log, the next tick tries again.
             let _appended = self.append_cluster_changes(changes);
+        }
+    }
+
+    /// Retries a leader's entry of the oldest level as soon as the log may have room, so that no newer entry comes first.
+    pub(crate) fn retry_baseline(&mut self) {
+        if !self.may_write(Feature::Baseline) && self.raft.next_position().is_some() {
+            self.raise_level();
         }
     }
 }

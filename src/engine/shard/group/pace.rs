@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 use crate::base::limits::{
     PACE_ENTRIES_MIN, PACE_INTERVAL, PACE_LATE_INTERVALS, REQUEST_TIME, UNAPPLIED_APPENDS_MAX,
 };
-use crate::base::{Feature, Index, Instant, MemberId};
+use crate::base::{Index, Instant, MemberId};
 use crate::raft::Raft;
 use crate::shard::Shard;
 use crate::shard::event::PeerMessage;
@@ -105,7 +105,6 @@ impl Shard {
         let own = self.settings.identity.member;
         if std::mem::take(&mut self.group.pace.has_withheld)
             && let Some(leader) = self.raft.leader().filter(|leader| *leader != own)
-            && self.may_write(Feature::LateFollowers)
         {
             self.group.messages.push((leader, PeerMessage::Late));
         }

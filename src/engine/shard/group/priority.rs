@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::base::{Feature, Index, Instant, MemberId};
+use crate::base::{Index, Instant, MemberId};
 use crate::raft::Raft;
 use crate::shard::Shard;
 use crate::shard::event::{Notice, PeerMessage};
@@ -77,7 +77,7 @@ impl Preference {
 impl Shard {
     pub(in crate::shard) fn tick_priority(&mut self, now: Instant) {
         let (own, priority) = (self.raft.id(), self.own_priority());
-        if self.raft.priority(own) != priority && self.may_write(Feature::Priorities) {
+        if self.raft.priority(own) != priority {
             match self.raft.leader() {
                 Some(leader) if leader != own => self
                     .group
@@ -138,7 +138,6 @@ impl Shard {
     /// Logs the priority of a member if this member leads. The member repeats it until it finds it in the log.
     pub(in crate::shard) fn log_priority(&mut self, id: MemberId, priority: u32) {
         if self.raft.priority(id) != priority
-            && self.may_write(Feature::Priorities)
             && self.is_member_at_head(id)
             && self.storage.check_room(0).is_ok()
         {

@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
+use crate::base::Instant;
 use crate::base::advice::TAILS_PER_TIMEOUT;
 use crate::base::timeouts::{TimeoutPolicy, TimeoutSource, TimeoutStatus};
-use crate::base::{Feature, Instant};
 use crate::raft::{ReadMode, Role, Timeouts};
 use crate::shard::Shard;
 use crate::shard::event::Refusal;
@@ -62,11 +62,7 @@ impl Shard {
 
     fn adapts_timeouts(&self) -> bool {
         match self.state.cluster.timeout_policy_at_head() {
-            TimeoutPolicy::Flags => {
-                self.settings.adapts_timeouts
-                    && (self.settings.adapts_with_old_builds
-                        || self.may_write(Feature::TimeoutPolicy))
-            }
+            TimeoutPolicy::Flags => self.settings.adapts_timeouts,
             TimeoutPolicy::Auto => true,
             TimeoutPolicy::Fixed(_) => false,
         }
@@ -74,7 +70,7 @@ impl Shard {
 
     /// Logs another adapted timeout, if this member leads and that is due.
     pub(in crate::shard) fn adapt_timeouts(&mut self, now: Instant) {
-        if self.raft.next_position().is_none() || !self.may_write(Feature::AdaptiveTimeouts) {
+        if self.raft.next_position().is_none() {
             return;
         }
         let configured_ms = self.settings.election_timeout.as_millis() as u64;

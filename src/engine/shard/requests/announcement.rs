@@ -5,8 +5,8 @@
 //! again. Writes of a few keys cost no notice: their work has a small bound.
 
 use super::pending::RequestKey;
+use crate::base::Index;
 use crate::base::limits::UNANNOUNCED_KEYS_MAX;
-use crate::base::{Feature, Index};
 use crate::keyspace::Keyspace;
 use crate::keyspace::request::{RequestOp, TxnRequest};
 use crate::shard::Shard;
@@ -44,7 +44,6 @@ impl Shard {
         };
         if self.requests.announcement.key == Some(write.key)
             || weight(&self.state.keyspace, &write.request) <= UNANNOUNCED_KEYS_MAX
-            || !self.may_write(Feature::Announcements)
         {
             return false;
         }

@@ -44,7 +44,7 @@ use crate::base::limits::{
     SHARD_FORWARDED_LINGER, SHARD_FORWARDED_REQUESTS_MAX,
 };
 use crate::base::planted::Defect;
-use crate::base::{Feature, Index, Instant, MemberId, Term};
+use crate::base::{Index, Instant, MemberId, Term};
 use crate::keyspace::auth::Principal;
 use crate::raft::{Position, Role};
 use crate::shard::Shard;
@@ -444,9 +444,6 @@ impl Shard {
         }
         // The members that forwarded these believed that this member leads.
         self.refuse_forwarded();
-        let traced = self
-            .may_write(Feature::WriteOrigin)
-            .then(|| self.raft.term());
         while let Some(first) = self.requests.writes.first() {
             let bytes = request_cost_bytes(&first.request);
             if !self.requests.forwards.may_send(leader, bytes) {
@@ -460,12 +457,8 @@ impl Shard {
                 .expect("it is pending")
                 .deadline;
             let body = write.request.clone();
-            let user = write
-                .caller
-                .user()
-                .filter(|_| self.may_write(Feature::Auth))
-                .cloned();
-            let term = traced.filter(|_| is_of_keys(&body));
+            let user = write.caller.user().cloned();
+            let term = is_of_keys(&body).then(|| self.raft.term());
             let forwards = &mut self.requests.forwards;
             let message = PeerMessage::Forward {
                 request: forwards.add(leader, write, (now, deadline), term),
@@ -497,12 +490,10 @@ impl Shard {
         user: Option<Principal>,
         body: WriteRequest,
     ) {
-        // Older builds name a term for renewals too, and repeat them under closed numbers.
         if let Some(id) = origin.forward_id()
-            && !(self.raft.role() == Role::Leader
-                && self.raft.term() == id.term
-                && self.may_write(Feature::WriteOrigin)
-                && (body.is_renewal() || !self.requests.closed.contains(id)))
+            && (self.raft.role() != Role::Leader
+                || self.raft.term() != id.term
+                || self.requests.closed.contains(id))
         {
             return self.refuse(origin, Refusal::LeaderChanged);
         }

@@ -13,7 +13,7 @@ use super::roll_call::{Attendance, RollCall};
 use super::writes::QueuedWrite;
 use crate::base::ShardId;
 use crate::base::limits::{LEARNERS_MAX, SHARD_MEMBERSHIP_REQUESTS_MAX, SHARD_MOVE_REQUESTS_MAX};
-use crate::base::{Feature, Index, Instant, MemberId};
+use crate::base::{Index, Instant, MemberId};
 use crate::raft::{ChangeError, Membership, Role, TransferError, majority_size};
 use crate::shard::Shard;
 use crate::shard::event::{
@@ -262,11 +262,6 @@ impl Shard {
         &self,
         request: &MembershipRequest,
     ) -> Result<Vec<ClusterChange>, Refusal> {
-        if matches!(request, MembershipRequest::Replace { .. })
-            && !self.may_write(Feature::Replacement)
-        {
-            return Err(Refusal::OldBuild);
-        }
         let change = match request {
             MembershipRequest::Add {
                 id,
@@ -305,9 +300,6 @@ impl Shard {
                 }
             }
             MembershipRequest::ReadMode(mode) => ClusterChange::ReadMode(*mode),
-            MembershipRequest::Timeouts { .. } if !self.may_write(Feature::TimeoutPolicy) => {
-                return Err(Refusal::OldBuild);
-            }
             &MembershipRequest::Timeouts { policy, force } => {
                 if !force {
                     self.check_timeouts(policy)?;

@@ -44,7 +44,7 @@ use self::waiters::{Teller, Waiter, Waiters};
 use self::write_rounds::WriteRounds;
 use self::writes::{QueuedWrite, Writes};
 use super::activity::{Kind, Work};
-use super::event::{Caller, WriteRequest};
+use super::event::Caller;
 use super::state::evaluate::WriteJob;
 use crate::base::limits::SHARD_SENT_RESPONSE_BYTES_MAX;
 use crate::base::limits::WHOLE_STATE_TIME_MAX;
@@ -57,8 +57,6 @@ pub(crate) struct Requests {
     pub(crate) pending: Pending,
     /// Requests whose token is not known yet.
     pub(crate) unidentified: VecDeque<Unidentified>,
-    /// Writes that need a feature level, before a new cluster has one.
-    pub(crate) early_writes: Vec<(RequestKey, Caller, WriteRequest)>,
     pub(crate) checks: Checks,
     /// Writes that wait for evaluation, here or at the leader.
     pub(crate) writes: Writes,
@@ -95,7 +93,6 @@ impl Requests {
             bulk: BulkWrites::default(),
             pending: Pending::default(),
             unidentified: VecDeque::new(),
-            early_writes: Vec::new(),
             checks: Checks::default(),
             writes: Writes::default(),
             rounds: WriteRounds::default(),
@@ -158,7 +155,6 @@ impl Requests {
             self.writes.retain(|write| is_pending(write.key));
             self.members.retain(is_pending);
             self.unidentified.retain(|waiting| is_pending(waiting.key));
-            self.early_writes.retain(|(key, ..)| is_pending(*key));
             self.renewals.retain(is_pending);
             self.reads.retain(is_pending);
             self.lagging.retain(is_pending);

@@ -19,7 +19,7 @@ use crate::base::limits::{
     SLICE_STEPS_MAX, URGENT_REQUESTS_MAX,
 };
 use crate::base::planted::Defect;
-use crate::base::{Feature, Index, Instant, Term};
+use crate::base::{Index, Instant, Term};
 use crate::keyspace::apply::ApplyJob;
 use crate::keyspace::cursor::{CursorEnded, CursorJob};
 use crate::keyspace::prefetch::PREFETCH_KEYS_MAX;
@@ -249,7 +249,7 @@ impl Shard {
         let reads = &mut self.requests.reads;
         let first = reads.confirming.front().map(|&(round, _)| round);
         let before = std::mem::replace(&mut reads.confirming_at_tick, first);
-        if first.is_some() && first == before && self.may_write(Feature::ReadPromises) {
+        if first.is_some() && first == before {
             self.raft.read();
         }
     }

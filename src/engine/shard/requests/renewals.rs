@@ -24,7 +24,7 @@ use crate::base::limits::{
     SLICE_STEPS_MAX,
 };
 use crate::base::planted::Defect;
-use crate::base::{Feature, Index, Instant, LeaseId, MemberId};
+use crate::base::{Index, Instant, LeaseId, MemberId};
 use crate::keyspace::auth::Access;
 use crate::keyspace::steps::Steps;
 use crate::raft::{Role, Round};
@@ -388,11 +388,7 @@ impl Shard {
             request: number,
             patience: request.deadline.since(pending.now),
             term: None,
-            user: renewal
-                .caller
-                .user()
-                .filter(|_| self.may_write(Feature::Auth))
-                .cloned(),
+            user: renewal.caller.user().cloned(),
             body: WriteRequest::Lease(LeaseRequest::KeepAlive(renewal.leases.clone())),
         };
         self.group.messages.push((leader, message));

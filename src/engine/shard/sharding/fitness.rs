@@ -5,7 +5,7 @@
 //! and followers report the result with their memory.
 
 use crate::base::planted::Defect;
-use crate::base::{Instant, MemberId, Term};
+use crate::base::{Instant, MemberId};
 use crate::raft::Role;
 use crate::shard::Shard;
 use crate::shard::event::Notice;
@@ -16,9 +16,6 @@ const CHECK_TIMEOUTS: u32 = 2;
 const STUCK_TIMEOUTS: u32 = 4;
 /// Election timeouts between two attempts of a leader to hand over. Writes wait during each.
 const RETRY_TIMEOUTS: u32 = 4;
-/// Election timeouts within which a returning leadership has probably met only unfit members. The balancing of leaders
-/// takes longer.
-const CIRCLE_TIMEOUTS: u32 = 7;
 
 #[derive(Default)]
 pub(super) struct Fitness {
@@ -27,8 +24,6 @@ pub(super) struct Fitness {
     pub(super) checked: Option<Instant>,
     /// Earliest time of a hand-over.
     due: Instant,
-    /// Last attempt to hand over, while this replica is unfit.
-    asked: Option<(Term, Instant)>,
 }
 
 impl Shard {
@@ -52,10 +47,6 @@ impl Shard {
     pub(super) fn hand_over_if_unfit(&mut self, now: Instant) {
         let (is_fit, timeout) = (self.reaches_root(), self.raft.timeout_ceiling());
         let leads = self.raft.role() == Role::Leader;
-        self.sharding
-            .fitness
-            .asked
-            .take_if(|(_, at)| is_fit || !leads && now.since(*at) >= CIRCLE_TIMEOUTS * timeout);
         let stays = self.settings.planted.has(Defect::UnfitLeaderStays)
             && !self.sharding.fitness.has_root_leader;
         let successors = match leads && !is_fit && !stays {
@@ -70,23 +61,13 @@ impl Shard {
             && self.raft.transfer_leader(Some(to), now).is_ok()
         {
             fitness.due = now + RETRY_TIMEOUTS * timeout;
-            fitness.asked = Some((self.raft.term(), now));
             self.notices.push(Notice::FitLeader(to));
         }
     }
 
-    /// Returns the voters that could lead instead. While the root shard may have no leader, a voter without a report may
-    /// be unfit too. Such voters are not asked again after the leadership has returned.
+    /// Returns the voters that could lead instead.
     fn fit_successors(&self) -> Vec<MemberId> {
-        let fitness = &self.sharding.fitness;
-        let has_returned = fitness
-            .asked
-            .is_some_and(|(term, _)| term != self.raft.term());
-        let may_circle = has_returned && !fitness.has_root_leader;
-        let is_eligible = |id: &MemberId| {
-            self.may_take_over(*id) && (!may_circle || self.group.budgets.has_report(*id))
-        };
         let voters = self.raft.membership().voters.iter().copied();
-        voters.filter(is_eligible).collect()
+        voters.filter(|id| self.may_take_over(*id)).collect()
     }
 }

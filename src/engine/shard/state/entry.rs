@@ -31,8 +31,7 @@ pub(crate) enum EntryBody {
         /// In order of execution.
         Vec<ClusterEffect>,
     ),
-    /// Effects of a write that another member forwarded. Written from
-    /// [`Feature::WriteOrigin`](crate::base::Feature::WriteOrigin) on.
+    /// Effects of a write that another member forwarded.
     Forwarded(Box<ForwardedEffects>),
 }
 

@@ -120,6 +120,7 @@ impl Shard {
     /// Whether the head may take another write now.
     pub(in crate::shard) fn may_evaluate(&self) -> bool {
         self.raft.next_position().is_some()
+            && self.may_write(Feature::Baseline)
             && self.requests.waiters.len() < SHARD_UNCOMMITTED_ENTRIES_MAX
             && self.requests.waiters.size_bytes() < WRITE_RESPONSE_BYTES_MAX
             && self.has_room_uncommitted()
@@ -375,9 +376,7 @@ impl Shard {
             Ok(appended) => appended,
             Err(refusal) => return self.wait_at_head(recipient, Err(refusal)),
         };
-        if let Some(forward) = recipient.forward
-            && self.may_write(Feature::DurableNotices)
-        {
+        if let Some(forward) = recipient.forward {
             self.raft.await_commit_at(forward.member, index);
         }
         let mut apply = ApplyJob::lead(&mut self.state.keyspace, index, plan.script);
@@ -503,8 +502,7 @@ impl Shard {
         let revision = self.state.keyspace.head_revision();
         let is_local = recipient.forward.is_some()
             && matches!(result, Ok(Response::Txn(_)))
-            && answer_bytes(&result) > SHARD_SENT_RESPONSE_BYTES_MAX
-            && self.may_write(Feature::LocalResponses);
+            && answer_bytes(&result) > SHARD_SENT_RESPONSE_BYTES_MAX;
         let result = if is_local {
             Err(Refusal::RespondLocally)
         } else {

@@ -23,7 +23,7 @@ use crate::base::limits::{
     LEASE_GAP_MAX, LEASE_RETRY_MS, LEASE_SLOT_MS, LEASES_DUE_MAX, LEASES_ENDED_EARLY_MAX,
 };
 use crate::base::planted::{Defect, Planted};
-use crate::base::{Feature, Index, Instant, LeaseId, Term};
+use crate::base::{Index, Instant, LeaseId, Term};
 use crate::keyspace::Keyspace;
 use crate::keyspace::leases::{Lease, LeaseTimer};
 use crate::keyspace::request::KeyspaceError;
@@ -92,8 +92,6 @@ pub(crate) struct LeaseTimes {
     pub(crate) interval: Option<Duration>,
     /// Time that is added to a recorded remaining time, because clients cannot renew during an election.
     pub(crate) grace_seconds: i64,
-    /// Whether leases get checkpoints after a short term.
-    pub(crate) follow_elections: bool,
     /// Time that is added to the whole time of a lease at the start of the term.
     pub(crate) extension: Duration,
 }
@@ -327,9 +325,7 @@ impl LeaseTimers {
         let leaderless_ms = previous_term_ms.map_or(0, |_| since_ms.saturating_sub(self.lost_ms));
         let outage_ms = Some(leaderless_ms).filter(|ms| *ms >= OUTAGE_MS_MIN);
         let mut grace_seconds = outage_ms.map_or(0, |ms| (ms / 1_000).cast_signed());
-        let previous_term_ms = previous_term_ms
-            .filter(|_| times.follow_elections)
-            .unwrap_or(u64::MAX);
+        let previous_term_ms = previous_term_ms.unwrap_or(u64::MAX);
         if previous_term_ms / GRACES_PER_TERM_MIN >= millis(times.grace_seconds) {
             grace_seconds = grace_seconds.max(times.grace_seconds);
         }
@@ -492,7 +488,6 @@ impl Shard {
             extension: extension_timeouts * self.raft.timeout_ceiling(),
             interval: self.settings.lease_checkpoint_interval,
             grace_seconds: self.lease_seconds_min(),
-            follow_elections: self.may_write(Feature::ElectionCheckpoints),
         };
         self.leases.lead(times, self.settings.planted);
     }
@@ -552,9 +547,7 @@ impl Shard {
         }
         // A lease without this checkpoint only lasts longer. With a checkpoint that cannot commit, it could not be renewed.
         leases.retain(|(_, seconds)| *seconds == 0 || !self.raft.is_commit_stalled());
-        if self.may_write(Feature::LeaseCheckpoints)
-            && !(leases.is_empty() || self.stopping || self.storage.is_full())
-        {
+        if !(leases.is_empty() || self.stopping || self.storage.is_full()) {
             let _logged = self.log_checkpoints(&leases, steps);
         }
         true

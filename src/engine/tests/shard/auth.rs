@@ -274,15 +274,6 @@ fn watch_at_a_member_that_has_just_started() {
     );
 }
 
-/// Goal: no user enters a log that a member could not read.
-#[test]
-fn users_wait_for_their_feature_level() {
-    let mut settings = settings();
-    settings.level = FeatureLevel(3);
-    let (_, result) = Driver::start(Disk::default(), settings).call(users().remove(0).into());
-    assert_eq!(result.err(), Some(Refusal::OldBuild));
-}
-
 /// Bounds of all intervals below. Each key is followed by its successor, so that these also stand for all keys between them.
 const KEYS: [&str; 8] = ["a", "a\0", "b", "b\0", "c", "c\0", "d", "d\0"];
 /// Keys of the only lease, one bit each.

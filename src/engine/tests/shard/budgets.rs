@@ -1,6 +1,6 @@
 //! Members with different memory budgets.
 
-use kontiki_engine::base::{FeatureLevel, LeaseId, MemberId};
+use kontiki_engine::base::{LeaseId, MemberId};
 use kontiki_engine::keyspace::request::DeleteRangeRequest;
 use kontiki_engine::raft::Body;
 use kontiki_engine::shard::Settings;
@@ -343,27 +343,6 @@ fn priority_waits_for_room() {
     free(&mut cluster);
     cluster.run(5_000);
     assert_eq!(cluster.group.leader(), FIRST);
-}
-
-/// Goal: beside an older build there are no reports. That build counts as having room, and takes over once.
-#[test]
-fn older_builds_have_room() {
-    for first in [LARGE, SMALL] {
-        let mut cluster = start_with(&[first, SMALL, SMALL], |settings| {
-            if settings.identity.member == SECOND {
-                settings.level = FeatureLevel(11);
-            }
-        });
-        cluster.lose(|_, _, message| {
-            assert!(!matches!(message, PeerMessage::Memory(_)));
-            false
-        });
-        assert_holds(&mut cluster, first);
-        cluster.run(500);
-        let term = cluster.term();
-        cluster.run(15_000);
-        assert_eq!((cluster.group.leader(), cluster.term()), (SECOND, term));
-    }
 }
 
 /// Goal: the log names the limit that comes first, once, and before a write fails.

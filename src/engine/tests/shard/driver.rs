@@ -130,7 +130,6 @@ pub(crate) fn settings() -> Settings {
         shard: ShardId(0),
         prefixes: Prefixes::default(),
         adapts_timeouts: false,
-        adapts_with_old_builds: false,
         retransmission_ms: 20,
         leader_priority: 1,
         identity: Identity {

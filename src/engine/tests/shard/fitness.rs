@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kontiki_engine::base::{FeatureLevel, LeaseId, MemberId, ShardId};
+use kontiki_engine::base::{LeaseId, MemberId, ShardId};
 use kontiki_engine::keyspace::auth::Change;
 use kontiki_engine::raft::Body;
 use kontiki_engine::shard::event::{Event, LeaseRequest, Notice, PeerMessage, Request};
@@ -146,53 +146,34 @@ fn root_replica_lags() {
     }
 }
 
-/// Goal: the leadership does not circle while the root shard has no leader, also among builds that send no reports.
+/// Goal: the leadership does not circle while the root shard has no leader.
 #[test]
 fn root_has_no_leader() {
-    for (level, changes_max) in [(FeatureLevel::NEWEST, 0), (FeatureLevel(11), 3)] {
-        let mut groups = Groups::settled(3, |settings| settings.level = level);
-        let term = groups.prefix_term();
-        groups.root.cut_off.extend((1..=3).map(MemberId));
-        groups.run(100 * TIMEOUT);
-        assert!(groups.prefix_term() <= term + changes_max, "{level:?}");
-    }
+    let mut groups = Groups::settled(3, |_| {});
+    let term = groups.prefix_term();
+    groups.root.cut_off.extend((1..=3).map(MemberId));
+    groups.run(100 * TIMEOUT);
+    assert_eq!(groups.prefix_term(), term);
 }
 
-/// Goal: a member without reports counts as fit, also when the leadership has returned after a long time.
-#[test]
-fn older_builds_count_as_fit() {
-    let mut groups = Groups::settled(3, |settings| settings.level = FeatureLevel(11));
-    let (root, unfit) = (groups.root.leader(), groups.prefix.leader());
-    groups.root.cut_off.insert(unfit);
-    let mut led = Duration::ZERO;
-    for _ in 0..100 {
-        groups.run(TIMEOUT);
-        led += TIMEOUT * u32::from(groups.prefix.leader() == unfit);
-    }
-    assert!(led < 10 * TIMEOUT, "{led:?}");
-    groups.serve(root);
-}
-
-/// Goal: a hand-over that fails is tried again, also among builds that send no reports.
+/// Goal: a hand-over that fails is tried again.
 #[test]
 fn failed_hand_over_is_repeated() {
-    for level in [FeatureLevel::NEWEST, FeatureLevel(11)] {
-        let mut groups = Groups::settled(3, |settings| settings.level = level);
-        let unfit = groups.prefix.leader();
-        groups.root.cut_off.insert(unfit);
-        groups.run_losing(4 * TIMEOUT, ShardId(1), |_, message| {
+    let mut groups = Groups::settled(3, |_| {});
+    let unfit = groups.prefix.leader();
+    groups.root.cut_off.insert(unfit);
+    groups.run_losing(4 * TIMEOUT, ShardId(1), |_, message| {
             matches!(message, PeerMessage::Raft { message, .. } if message.body == Body::TimeoutNow)
         });
-        let notices = &groups.prefix.members[&unfit].notices;
-        assert!(
-            notices
-                .iter()
-                .any(|notice| matches!(notice, Notice::FitLeader(_)))
-        );
-        assert_eq!(groups.prefix.leader(), unfit);
-        groups.run(5 * TIMEOUT);
-        assert_ne!(groups.prefix.leader(), unfit);
-    }
+    let notices = &groups.prefix.members[&unfit].notices;
+    assert!(
+        notices
+            .iter()
+            .any(|notice| matches!(notice, Notice::FitLeader(_)))
+    );
+    assert_eq!(groups.prefix.leader(), unfit);
+    groups.run(5 * TIMEOUT);
+    assert_ne!(groups.prefix.leader(), unfit);
 }
 
 /// Goal: a leader that stops chooses a fit successor, and any other if none is fit.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kontiki_engine::base::{FeatureLevel, MemberId};
+use kontiki_engine::base::MemberId;
 use kontiki_engine::raft::{Body, ReadMode};
 use kontiki_engine::shard::event::{DivergenceOutcome, EndReason, MembershipRequest, PeerMessage};
 
@@ -44,17 +44,6 @@ fn read_lease_ends_before_any_follower_votes() {
         let (stale, _) = cluster.call(leader, get(false));
         assert!(stale.is_err(), "{followers_ms} ms: {stale:?}");
     }
-}
-
-/// Goal: a leader relies on no lease while a follower may run a build that promises only its own timeout.
-#[test]
-fn no_read_lease_beside_older_builds() {
-    let mut cluster = Cluster::start(3, |settings| settings.level = FeatureLevel(10));
-    let leader = cluster.group.leader();
-    let lease = MembershipRequest::ReadMode(ReadMode::Lease);
-    cluster.call(leader, lease).0.unwrap();
-    cluster.run(1_000);
-    assert_ne!(cluster.call(leader, get(false)).1, 0);
 }
 
 /// Goal: a follower whose state differs is outvoted only by a majority, however long its leader lasts without one.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_engine::base::{FeatureLevel, LeaseId, MemberId};
+use kontiki_engine::base::{LeaseId, MemberId};
 use kontiki_engine::keyspace::request::{DeleteRangeRequest, KeyspaceError, PutRequest};
 use kontiki_engine::shard::checkpoints::CheckpointLimits;
 use kontiki_engine::shard::event::{
@@ -172,23 +172,6 @@ fn time_over_leaders_with_checkpoints() {
     }
 }
 
-/// Goal: while a member runs a build without checkpoints of leases, none is logged.
-#[test]
-fn checkpoints_need_a_level() {
-    let mut settings = settings();
-    settings.level = FeatureLevel(6);
-    settings.lease_checkpoint_interval = Some(SECOND);
-    let mut driver = Driver::start(Disk::default(), settings);
-    driver.call(grant(7)).1.expect("a new lease");
-    let end = driver.shard.log().last_index();
-    for _ in 0..5 {
-        driver.now = driver.now + SECOND;
-        driver.tick();
-        driver.settle();
-    }
-    assert_eq!(driver.shard.log().last_index(), end);
-}
-
 /// Goal: the time during which the process stood still does not count: no client could renew.
 #[test]
 fn pause_ends_no_lease() {
@@ -250,18 +233,6 @@ fn restarts() {
     }
     assert!(leases(&mut driver).is_empty());
     assert_eq!(driver.contents().len(), 1);
-}
-
-/// Goal: while a member runs a build without leases, none is granted.
-#[test]
-fn needs_a_level() {
-    let mut settings = settings();
-    settings.level = FeatureLevel(2);
-    let mut driver = Driver::start(Disk::default(), settings);
-    let refused = driver.call(grant(7)).1;
-    assert!(matches!(refused, Err(Refusal::OldBuild)), "{refused:?}");
-    let refused = driver.call(WriteRequest::Lease(LeaseRequest::Revoke(LeaseId(7))).into());
-    assert!(matches!(refused.1, Err(Refusal::OldBuild)), "{refused:?}");
 }
 
 /// Goal: the member that a client has reached decides the shortest time to live, although the leader has a longer election

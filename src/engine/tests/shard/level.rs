@@ -3,35 +3,26 @@
 use std::time::Duration;
 
 use kontiki_engine::base::{Feature, FeatureLevel, MemberId};
+use kontiki_engine::keyspace::Keyspace;
+use kontiki_engine::keyspace::auth::AuthTable;
+use kontiki_engine::keyspace::digest::Digest;
+use kontiki_engine::keyspace::state::{StateBuilder, StateMark};
+use kontiki_engine::shard::FirstState;
 use kontiki_engine::shard::checkpoints::CheckpointLimits;
-use kontiki_engine::shard::event::{MembershipRequest, PeerMessage, Request, Response};
+use kontiki_engine::shard::event::{DowngradeRequest, MembershipRequest, Request, WriteRequest};
 
 use crate::driver::{Disk, Driver, put, settings};
 use crate::group::{Group, settings_of};
 
 const SECOND: Duration = Duration::from_secs(1);
+/// Level of a later build. This build reads no entry with it, so only the head of the leader shows it.
+const NEXT: FeatureLevel = FeatureLevel(FeatureLevel::NEWEST.0 + 1);
 
 impl Group {
-    fn levels(&self) -> Vec<FeatureLevel> {
+    fn highest_level(&self) -> FeatureLevel {
         let drivers = self.members.values();
-        drivers
-            .map(|driver| driver.shard.cluster().feature_level())
-            .collect()
-    }
-
-    /// Puts through a follower. Returns whether the follower looks for the entry: then the leader names it there.
-    fn names_forwards(&mut self) -> bool {
-        let through = self.followers()[0];
-        let number = self.ask(through, put("k", "v"));
-        let mut named = None;
-        self.settle_and_see(|_, message| {
-            if let PeerMessage::Forward { term, .. } = message {
-                named = Some(term.is_some());
-            }
-        });
-        let answer = self.member(through).take(number).expect("answered").1;
-        assert!(matches!(answer, Ok(Response::Put(_))), "{answer:?}");
-        named.expect("a follower forwards")
+        let levels = drivers.map(|driver| driver.shard.cluster().feature_level_at_head());
+        levels.max().expect("a member")
     }
 
     /// Stops a member and starts it with a build of another level.
@@ -59,7 +50,7 @@ fn lone_member_raises_its_level_at_once() {
         ..CheckpointLimits::default()
     };
     let mut driver = Driver::start(Disk::default(), settings);
-    assert!(driver.shard.may_write(Feature::Level));
+    assert!(driver.shard.may_write(Feature::Baseline));
     driver = driver.crash();
     assert_eq!(driver.shard.cluster().feature_level(), FeatureLevel::NEWEST);
     driver
@@ -75,42 +66,23 @@ fn lone_member_raises_its_level_at_once() {
     assert_eq!(driver.shard.log().last_index(), before.next());
 }
 
-/// Goal: one member with the first release keeps the whole cluster from writing anything new, forwards included; when the
-/// last one has a newer build, the level rises everywhere.
+/// Goal: the level rises when the last member has a newer build, and not before.
 #[test]
 fn level_rises_with_the_last_member() {
     let mut group = Group::start(3, 1 << 20);
-    assert_eq!(group.levels(), [FeatureLevel::NEWEST; 3]);
-
-    let old = |id| {
-        let mut settings = settings_of(id, 3, 1 << 20);
-        settings.level = FeatureLevel::FIRST;
-        (MemberId(id), Driver::recover(Disk::default(), settings))
-    };
-    group.members = (1..=3).map(old).collect();
-    group.run(4 * SECOND);
     for id in (1..=3).map(MemberId) {
-        assert_eq!(group.levels(), [FeatureLevel::FIRST; 3]);
-        assert!(!group.member(id).shard.may_write(Feature::Level));
-        assert!(!group.names_forwards());
-        group.restart(id, FeatureLevel::NEWEST);
+        assert_eq!(group.highest_level(), FeatureLevel::NEWEST);
+        group.restart(id, NEXT);
         group.run(4 * SECOND);
     }
-    assert_eq!(group.levels(), [FeatureLevel::NEWEST; 3]);
-    assert!(group.names_forwards());
+    assert_eq!(group.highest_level(), NEXT);
 }
 
 /// Goal: a learner with an old build counts as much as a voter, and so does a member that was not heard so far.
 #[test]
 fn learners_hold_the_level_back() {
     let mut group = Group::start(1, 1 << 20);
-    let first = MemberId(1);
-    let mut settings = settings_of(1, 1, 1 << 20);
-    settings.level = FeatureLevel::FIRST;
-    let driver = Driver::recover(Disk::default(), settings);
-    group.members.insert(first, driver);
-    group.run(2 * SECOND);
-    let learner = MemberId(2);
+    let (first, learner) = (MemberId(1), MemberId(2));
     let add = MembershipRequest::Add {
         id: learner,
         peer_urls: vec!["http://m2:2380".into()],
@@ -119,17 +91,68 @@ fn learners_hold_the_level_back() {
     group
         .call(first, Request::from(add))
         .expect("a learner is added");
-    group.restart(first, FeatureLevel::NEWEST);
+    group.restart(first, NEXT);
     group.run(2 * SECOND);
-    assert_eq!(group.levels(), [FeatureLevel::FIRST], "not heard yet");
-    let mut settings = settings_of(2, 0, 1 << 20);
-    settings.level = FeatureLevel::FIRST;
-    let mut driver = Driver::recover(Disk::default(), settings);
+    assert_eq!(group.highest_level(), FeatureLevel::NEWEST, "not heard yet");
+    let mut driver = Driver::recover(Disk::default(), settings_of(2, 0, 1 << 20));
     driver.now = group.member(first).now;
     group.members.insert(learner, driver);
     group.run(2 * SECOND);
-    assert_eq!(group.levels(), [FeatureLevel::FIRST; 2]);
-    group.restart(learner, FeatureLevel::NEWEST);
+    assert_eq!(group.highest_level(), FeatureLevel::NEWEST);
+    group.restart(learner, NEXT);
     group.run(2 * SECOND);
-    assert_eq!(group.levels(), [FeatureLevel::NEWEST; 2]);
+    assert_eq!(group.highest_level(), NEXT);
+}
+
+/// Goal: a member that has never started counts with the oldest level.
+#[test]
+fn absent_member_has_the_oldest_level() {
+    let start = |id| {
+        let mut settings = settings_of(id, 3, 1 << 20);
+        (settings.level, settings.bootstraps_with_majority) = (NEXT, true);
+        (MemberId(id), Driver::recover(Disk::default(), settings))
+    };
+    let mut group = Group {
+        members: (1..=2).map(start).collect(),
+        cut_off: [MemberId(3)].into(),
+        ..Group::default()
+    };
+    group.run(10 * SECOND);
+    group.call(MemberId(1), put("k", "v")).expect("a majority");
+    assert_eq!(group.highest_level(), FeatureLevel::OLDEST);
+}
+
+/// Goal: a downgrade that was enabled below the oldest level holds only the levels above it, until it is cancelled.
+#[test]
+fn downgrade_holds_only_higher_levels() {
+    let (mut settings, position, empty) = (settings(), FirstState::POSITION, Keyspace::new());
+    settings.level = NEXT;
+    let builder = StateBuilder::new(StateMark {
+        index: position.index,
+        revision: empty.committed_revision(),
+        floor: empty.compacted_revision(),
+        digest: Digest::default(),
+    });
+    let state = FirstState {
+        keyspace: builder.and_then(StateBuilder::finish).expect("it is empty"),
+        auth: AuthTable::default(),
+        position,
+        downgrade_level: Some(FeatureLevel(5)),
+    };
+    let members = settings.initial_members.iter().cloned();
+    let blocks = state.checkpoint((settings.identity.cluster, settings.shard), members);
+    let mut disk = Disk::default();
+    disk.checkpoints.insert(position.index, blocks.collect());
+    disk.received.insert(position.index);
+    disk.known.just_cut = true;
+
+    let mut driver = Driver::start(disk, settings);
+    driver.call(put("k", "v")).1.expect("a lone member writes");
+    driver.tick();
+    let level = |driver: &Driver| driver.shard.cluster().feature_level_at_head();
+    assert_eq!(level(&driver), FeatureLevel::OLDEST);
+    let cancel = WriteRequest::Downgrade(DowngradeRequest::Cancel);
+    driver.call(cancel.into()).1.expect("it was enabled");
+    driver.tick();
+    assert_eq!(level(&driver), NEXT);
 }

@@ -3,7 +3,7 @@
 use std::sync::mpsc;
 use std::time::Duration;
 
-use kontiki_engine::base::{FeatureLevel, LeaseId, MemberId, Term};
+use kontiki_engine::base::{LeaseId, MemberId, Term};
 use kontiki_engine::raft::{Body, Role};
 use kontiki_engine::shard::LeaderLoss;
 use kontiki_engine::shard::event::{
@@ -433,17 +433,11 @@ fn stalls_on_all_links_depose_one_leader() {
     assert_eq!(cluster.term(), term.map(Term::next));
 }
 
-/// Goal: after a gap of all links, whose messages arrive late as with TCP, service returns at once. Only older builds need
-/// an election.
+/// Goal: after a gap of all links, whose messages arrive late as with TCP, service returns at once.
 #[test]
 fn service_follows_a_gap() {
-    check_gaps(FeatureLevel::NEWEST, 0);
-    check_gaps(FeatureLevel(11), 1);
-}
-
-fn check_gaps(level: FeatureLevel, elections: u64) {
     for (members, gap_ms) in [(3, 1_300), (3, 3_000), (4, 1_900), (5, 1_900), (5, 4_000)] {
-        let mut cluster = Cluster::start(members, |settings| settings.level = level);
+        let mut cluster = Cluster::start(members, |_| {});
         let term = cluster.term();
         cluster.delay_ms = gap_ms;
         cluster.run(gap_ms - 1);
@@ -454,7 +448,7 @@ fn check_gaps(level: FeatureLevel, elections: u64) {
         let (result, ms) = cluster.call(MemberId(1), put("k", "v"));
         result.unwrap();
         assert!(ms < 200, "{ms} ms for {members} members after {gap_ms} ms");
-        assert_eq!(cluster.term(), term.map(|term| Term(term.0 + elections)));
+        assert_eq!(cluster.term(), term);
     }
 }
 

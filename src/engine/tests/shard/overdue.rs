@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use kontiki_engine::base::{FeatureLevel, MemberId};
+use kontiki_engine::base::MemberId;
 use kontiki_engine::shard::event::{
     AlarmRequest, Event, LocalRequest, PeerMessage, Refusal, Response,
 };
@@ -14,8 +14,8 @@ use crate::failover::has_entries;
 use crate::never_true;
 use crate::resumption::suspend_and_resume;
 
-fn start(level: FeatureLevel) -> (Cluster, MemberId, MemberId) {
-    let cluster = Cluster::start(3, |settings| settings.level = level);
+fn start() -> (Cluster, MemberId, MemberId) {
+    let cluster = Cluster::start(3, |_| {});
     let (leader, follower) = (cluster.group.leader(), cluster.group.followers()[0]);
     (cluster, leader, follower)
 }
@@ -52,7 +52,7 @@ fn write_completes_after_a_gap() {
     ];
     for gap in gaps {
         for closes in [false, true] {
-            let (mut cluster, leader, follower) = start(FeatureLevel::NEWEST);
+            let (mut cluster, leader, follower) = start();
             let term = cluster.term();
             cluster.lose(move |from, to, message| [from, to].contains(&follower) && gap(message));
             let write = cluster.group.ask(follower, put("k", "v"));
@@ -77,7 +77,7 @@ fn write_completes_after_a_gap() {
 /// and a resumption of the leader.
 #[test]
 fn late_forward_is_refused() {
-    let (mut cluster, leader, follower) = start(FeatureLevel::NEWEST);
+    let (mut cluster, leader, follower) = start();
     let mut late = Vec::new();
     for _ in 0..2 {
         let kept = intercept(&mut cluster);
@@ -101,7 +101,7 @@ fn late_forward_is_refused() {
 /// Goal: a write that waits in the leader's queue is not sent again, and a later one that was lost completes after it.
 #[test]
 fn queued_forward_is_not_repeated() {
-    let (mut cluster, leader, follower) = start(FeatureLevel::NEWEST);
+    let (mut cluster, leader, follower) = start();
     cluster.group.member(leader).hold_writes();
     let queued = cluster.group.ask(follower, put("k", "v"));
     cluster.run(10);
@@ -117,40 +117,35 @@ fn queued_forward_is_not_repeated() {
     assert_eq!(cluster.version(leader, false), 2);
 }
 
-/// Goal: a lost renewal, or a lost response to one, is repeated in time for a short lease, also beside older builds.
+/// Goal: a lost renewal, or a lost response to one, is repeated in time for a short lease.
 #[test]
-fn renewal_is_repeated_at_any_level() {
-    for level in [FeatureLevel(10), FeatureLevel::NEWEST] {
-        for gap in [is_forward, is_response] {
-            let (mut cluster, _, follower) = start(level);
-            cluster.grant(2);
-            cluster.lose(move |_, _, message| gap(message));
-            let renewed = cluster.group.ask(follower, renewal());
-            cluster.run(700);
-            cluster.heal();
-            assert_renewed(cluster.wait(follower, renewed).0);
-        }
+fn renewal_is_repeated() {
+    for gap in [is_forward, is_response] {
+        let (mut cluster, _, follower) = start();
+        cluster.grant(2);
+        cluster.lose(move |_, _, message| gap(message));
+        let renewed = cluster.group.ask(follower, renewal());
+        cluster.run(700);
+        cluster.heal();
+        assert_renewed(cluster.wait(follower, renewed).0);
     }
 }
 
-/// Goal: no write is sent again to an older build, and no forward without a term to any.
+/// Goal: no forward without a term is sent again.
 #[test]
 fn unrecognisable_forward_is_sent_once() {
-    let alarms = AlarmRequest::List(None).into();
-    for (level, request) in [
-        (FeatureLevel(10), put("k", "v")),
-        (FeatureLevel::NEWEST, alarms),
-    ] {
-        let (mut cluster, _, follower) = start(level);
-        let mut sent = 0;
-        cluster.lose(move |_, _, message| {
-            let is_periodic = matches!(message, PeerMessage::Raft { .. } | PeerMessage::Memory(_));
-            sent += u32::from(!is_periodic);
-            assert!(sent <= 1, "{message:?}");
-            !is_periodic
-        });
-        cluster.call(follower, request).0.unwrap_err();
-    }
+    let (mut cluster, _, follower) = start();
+    let mut sent = 0;
+    cluster.lose(move |_, _, message| {
+        let is_periodic = matches!(message, PeerMessage::Raft { .. } | PeerMessage::Memory(_));
+        sent += u32::from(!is_periodic);
+        assert!(sent <= 1, "{message:?}");
+        !is_periodic
+    });
+    cluster
+        .call(follower, AlarmRequest::List(None))
+        .0
+        .unwrap_err();
 }
 
 /// Goal: a renewal that was lost with its leader reaches the next one, although no entry of that leader arrives here.
@@ -169,22 +164,20 @@ fn renewal_does_not_wait_for_the_log() {
 /// commits the index of that response and the next term at once.
 #[test]
 fn lost_response_outlasts_a_hand_over() {
-    for level in [FeatureLevel(10), FeatureLevel::NEWEST] {
-        let (mut cluster, leader, follower) = start(level);
-        let third = cluster.group.followers()[1];
-        cluster.lose(move |_, to, message| {
-            if let PeerMessage::Forwarded { result, .. } = message {
-                *result = Err(Refusal::TimedOut);
-            }
-            to == follower && has_entries(message)
-        });
-        cluster.call(leader, put("k", "v")).0.unwrap();
-        let compare = cluster.group.ask(follower, never_true());
-        cluster.run(20);
-        let (moved, _) = cluster.call(leader, LocalRequest::MoveLeader(third));
-        moved.unwrap();
-        cluster.run(20);
-        cluster.heal();
-        cluster.wait(follower, compare).0.unwrap();
-    }
+    let (mut cluster, leader, follower) = start();
+    let third = cluster.group.followers()[1];
+    cluster.lose(move |_, to, message| {
+        if let PeerMessage::Forwarded { result, .. } = message {
+            *result = Err(Refusal::TimedOut);
+        }
+        to == follower && has_entries(message)
+    });
+    cluster.call(leader, put("k", "v")).0.unwrap();
+    let compare = cluster.group.ask(follower, never_true());
+    cluster.run(20);
+    let (moved, _) = cluster.call(leader, LocalRequest::MoveLeader(third));
+    moved.unwrap();
+    cluster.run(20);
+    cluster.heal();
+    cluster.wait(follower, compare).0.unwrap();
 }

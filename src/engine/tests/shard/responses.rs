@@ -2,7 +2,7 @@
 
 use std::sync::mpsc;
 
-use kontiki_engine::base::{FeatureLevel, MemberId};
+use kontiki_engine::base::MemberId;
 use kontiki_engine::keyspace::request::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyRange, PutRequest, RangeRequest,
     RequestOp, TxnRequest,
@@ -44,8 +44,8 @@ fn txn(version: i64) -> Request {
 
 /// Starts a group with a large value at revision 2, which has not reached the follower. The channel gets the responses
 /// that cross the link.
-fn lagging(level: FeatureLevel) -> (Cluster, [MemberId; 2], mpsc::Receiver<Response>) {
-    let mut cluster = Cluster::start(3, |settings| settings.level = level);
+fn lagging() -> (Cluster, [MemberId; 2], mpsc::Receiver<Response>) {
+    let mut cluster = Cluster::start(3, |_| {});
     let (leader, follower) = (cluster.group.leader(), cluster.group.followers()[0]);
     let (sent, responses) = mpsc::channel();
     cluster.lose(move |_, to, message| {
@@ -63,31 +63,29 @@ fn lagging(level: FeatureLevel) -> (Cluster, [MemberId; 2], mpsc::Receiver<Respo
 }
 
 /// Goal: a failed compare gets the leader's response, although it would succeed by the time that the follower builds it.
-/// It adds no entry. Only beside older builds does the response cross the link.
+/// It adds no entry, and the response does not cross the link.
 #[test]
 fn failed_compare_is_read_at_its_revision() {
-    for (level, crossing) in [(FeatureLevel(11), 1), (FeatureLevel::NEWEST, 0)] {
-        let (mut cluster, [leader, follower], responses) = lagging(level);
-        let last = cluster.group.member(leader).shard.raft().last_index();
-        let (expected, _) = cluster.call(leader, txn(2));
-        let call = cluster.group.ask(follower, txn(2));
-        cluster.run(20);
-        assert_eq!(cluster.group.member(leader).shard.raft().last_index(), last);
-        for key in ["k", "new"] {
-            cluster.call(leader, put(key, "2")).0.unwrap();
-        }
-        cluster.heal();
-        let (found, _) = cluster.wait(follower, call);
-        assert_eq!(format!("{found:?}"), format!("{expected:?}"));
-        assert_eq!(responses.try_iter().count(), crossing);
+    let (mut cluster, [leader, follower], responses) = lagging();
+    let last = cluster.group.member(leader).shard.raft().last_index();
+    let (expected, _) = cluster.call(leader, txn(2));
+    let call = cluster.group.ask(follower, txn(2));
+    cluster.run(20);
+    assert_eq!(cluster.group.member(leader).shard.raft().last_index(), last);
+    for key in ["k", "new"] {
+        cluster.call(leader, put(key, "2")).0.unwrap();
     }
+    cluster.heal();
+    let (found, _) = cluster.wait(follower, call);
+    assert_eq!(format!("{found:?}"), format!("{expected:?}"));
+    assert_eq!(responses.try_iter().count(), 0);
 }
 
 /// Goal: a transaction takes effect once, whether it has an entry at once, or is forwarded again after a compaction.
 #[test]
 fn compaction_fails_no_response() {
     for version in [1, 2] {
-        let (mut cluster, [leader, follower], responses) = lagging(FeatureLevel::NEWEST);
+        let (mut cluster, [leader, follower], responses) = lagging();
         let call = cluster.group.ask(follower, txn(version));
         cluster.run(20);
         cluster.call(leader, put("k", vec![1; 5_000])).0.unwrap();

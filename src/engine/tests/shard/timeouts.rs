@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use kontiki_engine::base::timeouts::{TimeoutPolicy, TimeoutSource};
-use kontiki_engine::base::{FeatureLevel, MemberId, Term};
+use kontiki_engine::base::{MemberId, Term};
 use kontiki_engine::raft::ReadMode;
 use kontiki_engine::shard::event::{Event, LocalRequest, MembershipRequest, Refusal};
 
@@ -162,26 +162,6 @@ fn restarted_cluster_elects_early() {
             "{mode:?}: {ms} ms"
         );
     }
-}
-
-/// Goal: no policy, priority or adapted timeout is logged while a member runs an older build.
-#[test]
-fn new_entries_need_a_level() {
-    let mut cluster = Cluster::start(3, |settings| match settings.identity.member {
-        MemberId(3) => settings.level = FeatureLevel(9),
-        _ => (settings.leader_priority, settings.adapts_timeouts) = (5, true),
-    });
-    cluster.check(1_000, TimeoutSource::Flags);
-    assert_eq!(cluster.change(fixed(100), true), Err(Refusal::OldBuild));
-    assert_eq!(
-        cluster
-            .group
-            .member(MemberId(1))
-            .shard
-            .timeout_status()
-            .priority,
-        1
-    );
 }
 
 /// Goal: a paused follower does not move the adapted timeout. Slow links and a paused leader raise it for a while.

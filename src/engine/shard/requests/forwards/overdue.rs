@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 
 use crate::base::limits::{SHARD_CLOSED_RANGES_MAX, SHARD_FORWARD_OVERDUE};
 use crate::base::planted::Defect;
-use crate::base::{Feature, Index, Instant, MemberId};
+use crate::base::{Index, Instant, MemberId};
 use crate::raft::Role;
 use crate::shard::Shard;
 use crate::shard::event::{ForwardRange, PeerMessage};
@@ -52,7 +52,6 @@ impl ClosedForwards {
 impl Shard {
     /// Asks the leader about overdue writes.
     pub(in crate::shard) fn chase_overdue_forwards(&mut self, now: Instant) {
-        let may_ask = self.may_write(Feature::OverdueForwards);
         let Some(leader) = self.connected_leader() else {
             return;
         };
@@ -67,7 +66,7 @@ impl Shard {
                 end = Some(number + 1);
             }
         }
-        if let Some(end) = end.filter(|_| may_ask) {
+        if let Some(end) = end {
             let first = forwards.first;
             let query = PeerMessage::ForwardsOverdue(ForwardRange { term, first, end });
             self.group.messages.push((leader, query));
