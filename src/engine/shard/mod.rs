@@ -58,6 +58,7 @@ pub use self::state::first::{FirstCheckpoint, FirstState};
 pub use self::state::heap::{HeapEffects, HeapUsage};
 use self::state::leases::LeaseTimers;
 use self::state::replay::Replayed;
+pub use self::state::write_wait::WriteWait;
 pub use self::state::{cluster, replay, salvage};
 use self::storage::Storage;
 pub use self::storage::checkpoints;

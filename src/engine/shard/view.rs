@@ -88,10 +88,7 @@ impl Shard {
     fn has_awaited_work(&self) -> bool {
         let has_writes = self.has_job()
             || self.state.applier.has_work()
-            || (!self.requests.writes.is_empty()
-                && self.may_evaluate()
-                && !self.requests.rounds.is_holding
-                && !self.state.holds_writes())
+            || (!self.requests.writes.is_empty() && self.write_wait().is_none())
             || self.can_follow_root() && self.may_evaluate();
         has_writes && !self.holds_applies()
             || self.requests.bulk.is_due()

@@ -15,12 +15,9 @@ use super::body::{Body, archived_effects};
 use super::cluster::ClusterChange;
 use super::entry::{EntryBody, ForwardId, ForwardedEffects};
 use super::plan::{Planning, plan};
-use crate::base::limits::{
-    SHARD_SENT_RESPONSE_BYTES_MAX, SHARD_STAGED_BYTES_MAX, SHARD_UNCOMMITTED_BYTES_MAX,
-    SHARD_UNCOMMITTED_ENTRIES_MAX, WRITE_RESPONSE_BYTES_MAX,
-};
+use crate::base::limits::SHARD_SENT_RESPONSE_BYTES_MAX;
 use crate::base::planted::Defect;
-use crate::base::{Feature, Index, Term};
+use crate::base::{Index, Term};
 use crate::keyspace::apply::{Applied, ApplyJob, ApplyResponse};
 use crate::keyspace::auth;
 use crate::keyspace::request::{RequestOp, TxnRequest};
@@ -117,35 +114,6 @@ enum Stage {
 }
 
 impl Shard {
-    /// Whether the head may take another write now.
-    pub(in crate::shard) fn may_evaluate(&self) -> bool {
-        self.raft.next_position().is_some()
-            && self.may_write(Feature::Baseline)
-            && self.requests.waiters.len() < SHARD_UNCOMMITTED_ENTRIES_MAX
-            && self.requests.waiters.size_bytes() < WRITE_RESPONSE_BYTES_MAX
-            && self.has_room_uncommitted()
-            && self.group.pace.allows(self.raft.last_index())
-            && self.storage.log.staged_bytes() < SHARD_STAGED_BYTES_MAX / 2
-            && !self.group.transfers.holds_writes()
-            && !self.awaits_larger_leader()
-            && !self.awaits_intact_leader()
-            && !self.awaits_first_responses()
-            && self.has_auth()
-            && !self.requests.announcement.is_unsent()
-    }
-
-    /// Whether what is decided by nobody yet leaves room for more. Who asked may have gone long ago: followers whose
-    /// syncs hang go on to answer heartbeats.
-    fn has_room_uncommitted(&self) -> bool {
-        let entries = self
-            .raft
-            .last_index()
-            .0
-            .saturating_sub(self.raft.commit().0);
-        entries < SHARD_UNCOMMITTED_ENTRIES_MAX as u64
-            && self.raft.uncommitted_bytes() < SHARD_UNCOMMITTED_BYTES_MAX
-    }
-
     /// Applies what the log holds, and evaluates writes in order behind it, for what `steps` allow.
     pub(in crate::shard) fn evaluate_writes(&mut self, steps: &mut Steps) {
         if let Some(job) = self.requests.job.take() {
@@ -169,12 +137,15 @@ impl Shard {
         }
         let mut has_done_own = false;
         while self.requests.job.is_none() && self.apply(steps) {
-            if steps.spent() || !self.may_evaluate() {
+            if steps.spent() {
                 break;
             }
+            let is_holding = match self.write_wait() {
+                Some(wait) if wait.stops_own_work() => break,
+                wait => wait.is_some(),
+            };
             // Writes of clients alternate with the shard's own work.
             self.requests.work = Kind::Entries.into();
-            let is_holding = self.requests.rounds.is_holding || self.state.holds_writes();
             has_done_own = (!has_done_own || self.requests.writes.is_empty() || is_holding)
                 && (self.clear_for_renewal(steps)
                     || self.end_lease(steps)

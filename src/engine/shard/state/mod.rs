@@ -19,6 +19,7 @@ pub(crate) mod revision_pairs;
 pub(crate) mod rows;
 pub mod salvage;
 mod tokens;
+pub(crate) mod write_wait;
 
 use self::applier::Applier;
 use self::cluster::{ClusterChange, ClusterState};
