@@ -246,6 +246,9 @@ pub enum RecordError {
     /// Reserved or padding bytes are in use: a newer layout, or not ours.
     #[error("reserved bytes of a record are not zero")]
     NotZero,
+    /// A record of a batch does not have the index after that of the record before it.
+    #[error("record {0} is out of order in its batch")]
+    OutOfOrder(Index),
 }
 
 #[cfg(test)]

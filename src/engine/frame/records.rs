@@ -7,7 +7,7 @@ use bytes::{Buf, Bytes};
 use super::header::{Record, RecordError};
 use crate::base::Index;
 
-/// Whole, valid records in a row; at least one. A clone shares their memory.
+/// Whole, valid records with consecutive indexes; at least one. A clone shares their memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Records {
     bytes: Bytes,
@@ -17,22 +17,30 @@ pub struct Records {
 }
 
 impl Records {
-    /// Verifies each record of `bytes`.
+    /// Verifies each record of `bytes`, and their order.
     ///
     /// # Errors
     /// [`RecordError`] of the first invalid record.
     pub fn parse(bytes: Bytes) -> Result<Records, RecordError> {
-        let (mut rest, mut count) = (Record::parse(&bytes)?.1, 1);
+        let ((mut last, mut rest), mut count) = (Record::parse(&bytes)?, 1);
         while !rest.is_empty() {
-            rest = Record::parse(rest)?.1;
+            let before = last;
+            (last, rest) = Record::parse(rest)?;
+            if !follows(&before, &last) {
+                return Err(RecordError::OutOfOrder(last.header.index));
+            }
             count += 1;
         }
         Ok(Records::encoded(bytes, count))
     }
 
     /// Copies records into memory of their own. Returns `None` if there are none.
+    ///
+    /// # Panics
+    /// If their indexes are not consecutive.
     #[must_use]
     pub fn copied(records: &[Record<'_>]) -> Option<Records> {
+        assert!(records.is_sorted_by(follows), "a gap in a batch");
         let mut bytes = Vec::with_capacity(records.iter().map(|one| one.bytes.len()).sum());
         for record in records {
             bytes.extend_from_slice(record.bytes);
@@ -40,7 +48,7 @@ impl Records {
         (!records.is_empty()).then(|| Records::encoded(bytes.into(), records.len()))
     }
 
-    /// Takes `count` records that this process has encoded or parsed.
+    /// Takes `count` consecutive records that this process has encoded or parsed.
     pub(crate) fn encoded(bytes: Bytes, count: usize) -> Records {
         assert!(count > 0, "a batch without records");
         let first_index = Record::trusted(&bytes).header.index;
@@ -82,12 +90,11 @@ impl Records {
         self.first_index
     }
 
-    /// Returns the index of the last record, if they are consecutive entries.
     pub(crate) fn last_index(&self) -> Index {
-        Index(self.first_index().0 + self.count as u64 - 1)
+        Index(self.first_index.0 + (self.count as u64 - 1))
     }
 
-    /// Returns the entries from `first` to `last` among consecutive ones, or `None` if there is none of them.
+    /// Returns the entries from `first` to `last`, or `None` if there is none of them.
     pub(crate) fn between(&self, first: Index, last: Index) -> Option<Records> {
         let own_first = self.first_index().0;
         let skipped = first.0.saturating_sub(own_first) as usize;
@@ -99,7 +106,7 @@ impl Records {
         })
     }
 
-    /// Returns the consecutive entries after the first `count`, or `None` if there are no more.
+    /// Returns the entries after the first `count`, or `None` if there are no more.
     pub(crate) fn skip(mut self, count: usize) -> Option<Records> {
         (count < self.count).then(|| {
             self.bytes.advance(self.offset(count));
@@ -126,6 +133,10 @@ impl Records {
     }
 }
 
+fn follows(before: &Record<'_>, next: &Record<'_>) -> bool {
+    before.header.index.0.checked_add(1) == Some(next.header.index.0)
+}
+
 /// Returns whether `used_bytes` may keep `pinned_bytes` allocated. The limits of queues count only the used bytes.
 #[must_use]
 pub fn is_dense(used_bytes: usize, pinned_bytes: usize) -> bool {
@@ -147,7 +158,11 @@ impl Records {
 
 #[cfg(test)]
 mod tests {
+    use bytes::BytesMut;
+
     use super::*;
+    use crate::base::Term;
+    use crate::frame::Encoder;
 
     fn bodies() -> Vec<Vec<u8>> {
         [1, 100, 17, 40].map(|size| vec![7; size]).into()
@@ -180,6 +195,27 @@ mod tests {
         }
         assert!(Records::parse(bytes.slice(..bytes.len() - 1)).is_err());
         assert!(Records::parse(Bytes::new()).is_err());
+    }
+
+    /// Goal: valid records with a gap, a repeated index or one that wraps are no batch.
+    #[test]
+    fn indexes_are_consecutive() {
+        let pair = |indexes: [u64; 2]| {
+            let records = indexes.map(|index| {
+                let (mut encoder, mut buffer) = (Encoder::new(u64::MAX), BytesMut::new());
+                let encoded = encoder.entry(Term(1), Index(index), &vec![7_u8], &mut buffer);
+                encoded.expect("a small entry");
+                buffer
+            });
+            Records::parse(records.concat().into()).map(|records| records.last_index())
+        };
+        assert_eq!(pair([u64::MAX - 1, u64::MAX]), Ok(Index(u64::MAX)));
+        for [first, next] in [[5, 7], [5, 5], [5, 4], [u64::MAX, 0]] {
+            assert_eq!(
+                pair([first, next]),
+                Err(RecordError::OutOfOrder(Index(next)))
+            );
+        }
     }
 
     /// Goal: only a small part of a buffer is copied out of it.

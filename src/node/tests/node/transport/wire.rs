@@ -150,7 +150,8 @@ fn attachments() {
     };
     check(&append, &first, 2);
     check(&append, b"", 2);
-    check(&append, &[&records[..], &first].concat(), 2);
+    let longer = opened(&encoded(&messages::append(5, &[3, 4, 3]))).attachment;
+    check(&append, &longer, 2);
     check(&messages::heartbeat(1), &first, 0);
     check(&PeerMessage::Introduce(Default::default()), &first, 0);
     let cut = with_attachment(&append, &records[..records.len() - 1]);
