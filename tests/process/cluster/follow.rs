@@ -90,17 +90,7 @@ fn ctl(group: &Group, lines: &[&str]) -> String {
 
 /// Runs `kontiki restore` on the archive. Returns its output.
 fn restore(source: &Group, flags: &str) -> Result<String, String> {
-    let mut command = Command::new(program());
-    command
-        .current_dir(source.home())
-        .args(["restore", "archive"]);
-    let output = command.args(flags.split(' ')).output().expect("it runs");
-    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    if output.status.success() {
-        Ok(text)
-    } else {
-        Err(text)
-    }
+    source.run(&format!("restore archive {flags}"))
 }
 
 #[track_caller]

@@ -118,6 +118,19 @@ impl Group {
         }
     }
 
+    /// Runs the program in the directory of the group. Returns all its output, also after an error.
+    pub(crate) fn run(&self, words: &str) -> Result<String, String> {
+        let mut command = client_command();
+        let command = command.current_dir(self.home()).args(words.split(' '));
+        let output = command.output().expect("the program runs");
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        if output.status.success() {
+            Ok(text)
+        } else {
+            Err(text)
+        }
+    }
+
     /// Runs `kontiki ctl` at a member. Returns the output, or all that it said after an error.
     pub(crate) fn ctl(&self, member: usize, words: &str) -> Result<String, String> {
         let address = self.options[member].client_address();

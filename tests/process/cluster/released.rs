@@ -89,24 +89,11 @@ fn restore(archive: &str, snapshot: &str, flags: &[&str]) -> Group {
     group
 }
 
-/// Runs the program in the directory of an archive. Returns the output, or all that it printed after an error.
-fn run(group: &Group, words: &str) -> Result<String, String> {
-    let output = client_command()
-        .current_dir(group.home())
-        .args(words.split(' '))
-        .output()
-        .expect("it runs");
-    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    if output.status.success() {
-        Ok(text)
-    } else {
-        Err(text)
-    }
-}
-
 /// Starts a lone member from a point of the continuous backup in the directory of `group`.
 fn restore_point(group: &Group, name: &str, point: &str, flags: &[&str]) -> Group {
-    run(group, &format!("restore archive --save={name}{point}")).expect(name);
+    group
+        .run(&format!("restore archive --save={name}{point}"))
+        .expect(name);
     restore_saved(group, name, flags)
 }
 
@@ -122,7 +109,7 @@ fn restore_saved(group: &Group, name: &str, flags: &[&str]) -> Group {
 fn run_as_root(group: &Group, member: usize, words: &str) -> String {
     let address = group.options[member].client_address();
     let line = format!("{words} --user=root:rootpw --endpoints={address}");
-    run(group, &line).expect(words)
+    group.run(&line).expect(words)
 }
 
 /// Asserts that a member has the heartbeat interval and the election timeout of `kontiki timeouts set`.
@@ -331,12 +318,9 @@ fn two_shards_of_b7585e21() {
     assert_eq!([0, 1, 2].map(|member| v2_nodes(&group, member)), [37; 3]);
     check(&restore(archive, "backup", &flags), 714);
 
-    run(&group, "restore archive --verify").expect("no fault");
+    group.run("restore archive --verify").expect("no fault");
     // That version has stored the v2 tree only in snapshots.
-    let refusal = run(
-        &group,
-        "restore archive --save=late --to-time=2026-12-28T20:34:24Z",
-    );
+    let refusal = group.run("restore archive --save=late --to-time=2026-12-28T20:34:24Z");
     let refusal = refusal.expect_err("an old v2 tree");
     let advice = refusal.split_once("--to-revision ").expect(&refusal).1;
     let earlier = format!(
@@ -377,7 +361,7 @@ fn three_members_of_8bc1c361() {
 #[test]
 fn continuous_backup_of_8bc1c361() {
     let group = unpack("8bc1c361-three.tar.xz", 1, &[]);
-    run(&group, "restore archive --verify").expect("no fault");
+    group.run("restore archive --verify").expect("no fault");
     for (name, point, keys) in [
         ("newest", "", 258),
         ("earlier", " --to-time=2026-12-30T13:24:33Z", 172),
@@ -388,7 +372,7 @@ fn continuous_backup_of_8bc1c361() {
     }
     let second = "1798637063233-snapshot-1798637076671.manifest";
     std::fs::remove_file(group.home().join("archive").join(second)).expect("removed");
-    let faults = run(&group, "restore archive --verify").expect_err("a fault");
+    let faults = group.run("restore archive --verify").expect_err("a fault");
     assert!(faults.contains(&format!("{second} is missing")), "{faults}");
 }
 
@@ -422,7 +406,9 @@ fn large_value_of_8bc1c361() {
 #[test]
 fn old_log_of_8bc1c361() {
     let group = unpack("8bc1c361-behind.tar.xz", 1, &[]);
-    let report = run(&group, "verify --data-dir=behind").expect_err("data is lost");
+    let report = group
+        .run("verify --data-dir=behind")
+        .expect_err("data is lost");
     assert!(
         report.contains("ends at index 6, but this directory has held index 8"),
         "{report}"
@@ -434,7 +420,9 @@ fn old_log_of_8bc1c361() {
 #[test]
 fn paused_rotation_of_8bc1c361() {
     let group = unpack("8bc1c361-deploy.tar.xz", 1, &[]);
-    run(&group, "deploy deploy/inventory.yaml --issue=bob").expect("a certificate");
+    group
+        .run("deploy deploy/inventory.yaml --issue=bob")
+        .expect("a certificate");
     let read = |file: &str| -> Vec<CertificateDer<'static>> {
         let path = group.home().join("deploy/main.pki").join(file);
         let certificates = CertificateDer::pem_file_iter(path).expect(file);
@@ -505,7 +493,7 @@ fn check_timeline_continues(group: &Group) {
     eventually(|| !expiring.exists());
     follower.stop();
     assert_eq!(files(&archive, ".head"), heads);
-    run(group, "restore archive --verify").expect("no fault");
+    group.run("restore archive --verify").expect("no fault");
     // The newest point also has the key of `check_users_and_leases`.
     for (name, point, keys) in [
         ("newest", "", 129),
@@ -529,7 +517,7 @@ fn backups_of_b8375633() {
         "series/backup-20270102T001309.013Z",
         &[],
     ));
-    run(&group, "restore archive --verify").expect("no fault");
+    group.run("restore archive --verify").expect("no fault");
     check(restore_point(&group, "newest", "", &[]));
 }
 
@@ -538,12 +526,12 @@ fn backups_of_b8375633() {
 #[test]
 fn deployment_of_b8375633() {
     let group = unpack("b8375633-deploy.tar.xz", 1, &[]);
-    run(&group, "deploy deploy/inventory.yaml --issue=bob").expect("a certificate");
-    run(
-        &group,
-        "backup saved --data-dir=deploy/a/var/lib/kontiki/data",
-    )
-    .expect("a backup");
+    group
+        .run("deploy deploy/inventory.yaml --issue=bob")
+        .expect("a certificate");
+    group
+        .run("backup saved --data-dir=deploy/a/var/lib/kontiki/data")
+        .expect("a backup");
     let scheduled = "deploy/a/var/lib/kontiki-backups/snapshot-20270102T001228.234Z.db";
     for name in ["saved", scheduled] {
         let copy = restore_saved(&group, name, &[]);
@@ -585,7 +573,9 @@ fn three_members_of_fe540ff2() {
 fn checkpoints_of_fe540ff2() {
     let group = unpack("fe540ff2-three.tar.xz", 1, &[]);
     for name in ["b", "c"] {
-        let report = run(&group, &format!("verify --data-dir=three/{name}")).expect(name);
+        let report = group
+            .run(&format!("verify --data-dir=three/{name}"))
+            .expect(name);
         let checkpoint = "revision 49, compacted up to 30, 4976 bytes";
         assert!(report.contains(checkpoint), "{report}");
     }
@@ -596,10 +586,14 @@ fn checkpoints_of_fe540ff2() {
 #[test]
 fn deployment_of_fe540ff2() {
     let group = unpack("fe540ff2-deploy.tar.xz", 1, &[]);
-    run(&group, "deploy deploy/inventory.yaml --issue=bob").expect("a certificate");
+    group
+        .run("deploy deploy/inventory.yaml --issue=bob")
+        .expect("a certificate");
     let data = "--data-dir=deploy/a/var/lib/kontiki/data";
     let log = "--wal-dir=deploy/log-disk/kontiki/log-20270104T043236Z-cYaV";
-    run(&group, &format!("backup saved {data} {log}")).expect("a backup");
+    group
+        .run(&format!("backup saved {data} {log}"))
+        .expect("a backup");
     let unconfirmed = "deploy/a/var/lib/kontiki-backups/unconfirmed-871a89b45922e8ba.db";
     for name in ["saved", unconfirmed] {
         let value = restore_saved(&group, name, &[]).ctl(0, "get k");
@@ -633,7 +627,7 @@ fn three_members_of_cb80554e() {
 #[test]
 fn checkpoint_and_snapshot_of_cb80554e() {
     let group = unpack("cb80554e-three.tar.xz", 1, &[]);
-    let report = run(&group, "verify --data-dir=three/b").expect("no fault");
+    let report = group.run("verify --data-dir=three/b").expect("no fault");
     for fact in ["up to index 114", "82587 bytes"] {
         assert!(report.contains(fact), "{report}");
     }
@@ -647,10 +641,14 @@ fn checkpoint_and_snapshot_of_cb80554e() {
 #[test]
 fn deployment_of_cb80554e() {
     let group = unpack("cb80554e-deploy.tar.xz", 1, &[]);
-    run(&group, "deploy deploy/inventory.yaml --issue=bob").expect("a certificate");
+    group
+        .run("deploy deploy/inventory.yaml --issue=bob")
+        .expect("a certificate");
     let data = "--data-dir=deploy/a/var/lib/kontiki/data";
     let log = "--wal-dir=deploy/log-disk/kontiki/log-20270105T122813Z-Toh2";
-    run(&group, &format!("backup saved {data} {log}")).expect("a backup");
+    group
+        .run(&format!("backup saved {data} {log}"))
+        .expect("a backup");
     let value = restore_saved(&group, "saved", &[]).ctl(0, "get k");
     assert_eq!(value.as_deref(), Ok("k\ndirect\n"));
 }

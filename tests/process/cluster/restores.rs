@@ -33,19 +33,6 @@ fn value_at(group: &Group, member: usize) -> String {
     found.expect("a response").expect("the key").0
 }
 
-/// Runs the program in the directory of a group. Returns all that it has printed.
-fn run(group: &Group, words: &str) -> Result<String, String> {
-    let mut command = client_command();
-    let command = command.current_dir(group.home()).args(words.split(' '));
-    let output = command.output().expect("it runs");
-    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    if output.status.success() {
-        Ok(text)
-    } else {
-        Err(text)
-    }
-}
-
 #[track_caller]
 fn assert_fails(result: Result<String, String>, parts: &[&str]) {
     let said = result.expect_err("an error");
@@ -60,7 +47,7 @@ fn start_anew(group: &mut Group, words: &str) -> String {
     let words = format!(
         "{words} --name={name} --initial-advertise-peer-urls={url} --initial-cluster={name}={url}"
     );
-    let said = run(group, &words).expect("a data directory");
+    let said = group.run(&words).expect("a data directory");
     group.options[0].data_dir = data;
     group.options[0]
         .extra
@@ -97,27 +84,31 @@ fn one_shard_must_be_named() {
     }
     let endpoint = format!("--endpoints={}", group.options[0].client_address());
     let save = format!("ctl snapshot save root.db {endpoint}");
-    assert_fails(run(&group, &save), &remedies);
+    assert_fails(group.run(&save), &remedies);
     assert!(!group.home().join("root.db").exists());
-    run(&group, &format!("{save} --shard=0")).expect("the root shard");
-    run(&group, &format!("backup all {endpoint}")).expect("all shards");
+    group
+        .run(&format!("{save} --shard=0"))
+        .expect("the root shard");
+    group
+        .run(&format!("backup all {endpoint}"))
+        .expect("all shards");
     group.kill(0);
 
     for words in ["restore root.db", "ctl snapshot restore root.db --shard=1"] {
-        assert_fails(run(&group, words), &["Missing: shard 1", "--shard 0"]);
+        assert_fails(group.run(words), &["Missing: shard 1", "--shard 0"]);
     }
-    assert_fails(run(&group, "restore all --shard=1"), &["remove the flag"]);
+    assert_fails(group.run("restore all --shard=1"), &["remove the flag"]);
     for words in [
         "restore root.db --shard=0 --data-dir=a",
         "ctl --shard=0 snapshot restore root.db --data-dir=b",
     ] {
-        run(&group, words).expect(words);
+        group.run(words).expect(words);
     }
     let manifest = group.home().join("all/manifest.json");
     let text = fs::read_to_string(&manifest).expect("a manifest");
     fs::write(&manifest, text.replace("p/", "q/")).expect("written");
     assert_fails(
-        run(&group, "restore all"),
+        group.run("restore all"),
         &["not the snapshot that the manifest"],
     );
     start_anew(
@@ -145,11 +136,13 @@ fn prefix_shard_keeps_its_users() {
         group.options[0].client_address()
     );
     for words in ["ctl snapshot save one.db --shard=1", "backup running"] {
-        run(&group, &format!("{words} {login}")).expect(words);
+        group.run(&format!("{words} {login}")).expect(words);
     }
     group.kill(0);
     let data = group.options[0].data_dir.display();
-    run(&group, &format!("backup stopped --data-dir={data}")).expect("a backup");
+    group
+        .run(&format!("backup stopped --data-dir={data}"))
+        .expect("a backup");
     for file in ["one.db", "running/shard-1.db", "stopped/shard-1.db"] {
         start_anew(
             &mut group,
@@ -167,7 +160,9 @@ fn prefix_shard_keeps_its_users() {
         group.kill(0);
     }
     // A file without the mark of a shard keeps its users too.
-    run(&group, "backup unmarked --data-dir=new").expect("a backup");
+    group
+        .run("backup unmarked --data-dir=new")
+        .expect("a backup");
     start_anew(
         &mut group,
         "restore unmarked/shard-0.db --shard=1 --data-dir=new",
@@ -184,11 +179,15 @@ fn the_latest_users_of_a_backup_count() {
     for words in ["user add root:r", "user grant-role root root"] {
         group.ctl(0, words).expect(words);
     }
-    run(&group, &format!("backup open {endpoint}")).expect("a backup");
+    group
+        .run(&format!("backup open {endpoint}"))
+        .expect("a backup");
     for words in ["auth enable", "put p/k secret --user=root:r"] {
         group.ctl(0, words).expect(words);
     }
-    run(&group, &format!("backup mixed {endpoint} --user=root:r")).expect("a backup");
+    group
+        .run(&format!("backup mixed {endpoint} --user=root:r"))
+        .expect("a backup");
     group.kill(0);
     let [open, mixed] = ["open", "mixed"].map(|name| group.home().join(name));
     let [earlier, mut manifest] = [&open, &mixed].map(|backup| {
@@ -323,7 +322,7 @@ fn figures_need_the_right_digest() {
     ] {
         fs::write(&file, bytes).expect("written");
         for words in ["ctl snapshot status snapshot", "ctl hashkv snapshot"] {
-            match run(&group, words) {
+            match group.run(words) {
                 result if is_valid => drop(result.expect(words)),
                 result => assert_fails(result, &["checksum mismatch"]),
             }
