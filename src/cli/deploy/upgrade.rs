@@ -1,10 +1,12 @@
 //! Checks that the running members can serve together with those of this version. No I/O.
 
+use kontiki_engine::base::FeatureLevel;
+
 use super::error::Error;
 use super::survey::State;
 
 /// Lowest feature level of a cluster that may be upgraded one member at a time.
-pub(super) const FEATURE_LEVEL_MIN: u64 = 12;
+pub(super) const FEATURE_LEVEL_MIN: u64 = FeatureLevel::OLDEST.0 as u64;
 /// Beginnings of the versions before 0.4.0. `check_program` in `host.sh` rejects their packages.
 const OLD_VERSIONS: [&str; 3] = ["0.1.", "0.2.", "0.3."];
 
