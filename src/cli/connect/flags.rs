@@ -7,8 +7,9 @@ use clap::builder::BoolishValueParser;
 use clap::{Arg, Args, Command, FromArgMatches, Parser, ValueEnum};
 use kontiki_client::flags::ClusterFlags;
 pub(crate) use kontiki_client::flags::variable;
+use kontiki_client::tls::access::{ClientAccess, Login};
 use kontiki_client::{Client, KeepAlive, Settings};
-use kontiki_node::config::{ClientAccess, Kind, Login, Value, ValueError};
+use kontiki_node::config::{Kind, Value, ValueError};
 
 use super::cobra;
 use crate::terminal;

@@ -49,8 +49,8 @@ pub use stateful_set::{REPLICAS_MAX, StatefulSet};
 pub use value::{Kind, Value, ValueError};
 pub use version::{ETCD_VERSION, KONTIKI_VERSION, version};
 
-pub use kontiki_client::tls::access::{ClientAccess, Login};
-pub use kontiki_client::tls::{ClientFiles, TlsVersion};
+use kontiki_client::tls::ClientFiles;
+use kontiki_client::tls::access::{ClientAccess, Login};
 pub use kontiki_datadir::log::WriteMode as WalWrite;
 pub use kontiki_runtime::io::backend::Backend as IoBackend;
 pub use kontiki_runtime::io::placement::CoreRequest as Cores;

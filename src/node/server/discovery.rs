@@ -15,9 +15,10 @@ use kontiki_etcd::api::status::Code;
 
 use super::peer_urls::is_among;
 use crate::config::texts;
-use crate::config::{self, ClientAccess, Config, ConfigError, Discovery, Founding, Url};
+use crate::config::{self, Config, ConfigError, Discovery, Founding, Url};
 use kontiki_client::clock::pause;
 use kontiki_client::dial::dns::{is_refusal, look_up_srv};
+use kontiki_client::tls::access::ClientAccess;
 use kontiki_client::{CallError, Client, ClientError, Retry};
 
 /// Pause between two looks at the registered members.

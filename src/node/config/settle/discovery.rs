@@ -3,8 +3,9 @@
 use kontiki_engine::base::limits::{CLIENT_CALL_TIME_MAX, CLIENT_CONNECT_TIME_MAX};
 
 use super::{Checker, list};
-use crate::config::{ClientAccess, ConfigError, Discovery, Login, Url};
+use crate::config::{ConfigError, Discovery, Url};
 use kontiki_client::tls::ClientFiles;
+use kontiki_client::tls::access::{ClientAccess, Login};
 
 const SRV: &str = "discovery-srv";
 const ENDPOINTS: &str = "discovery-endpoints";

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::{Checker, list};
-use crate::config::{ListenUrl, Notice, TlsSettings, TlsVersion, Url, Urls};
+use crate::config::{ListenUrl, Notice, TlsSettings, Url, Urls};
+use kontiki_client::tls::TlsVersion;
 use kontiki_runtime::tls::SelfSigned;
 
 /// Longest validity of a self-signed certificate.
