@@ -265,13 +265,15 @@ mod tests {
     #[test]
     fn impatient_follower_leaves_no_lasting_leader() {
         let mut cluster = Cluster::scripted(3);
-        cluster.conditions.has_mixed_flags = false;
-        cluster.conditions.adapts_timeouts = false;
-        cluster.conditions.election_timeout = Duration::from_secs(2);
+        for member in &mut cluster.members {
+            member.conditions.has_mixed_flags = false;
+            member.conditions.adapts_timeouts = false;
+            member.conditions.election_timeout = Duration::from_secs(2);
+        }
         cluster.run_until(Cluster::has_lasting_leader);
         let leader = cluster.first_leader().expect("it lasts");
         let follower = (leader + 1) % 3;
-        cluster.conditions.election_timeout /= 10;
+        cluster.members[follower].conditions.election_timeout /= 10;
         cluster.crash(follower, None);
         cluster.run_until(|cluster| cluster.settled_voters().is_some());
         assert_eq!(cluster.first_leader(), Some(leader));

@@ -47,7 +47,7 @@ pub(super) struct Member {
     number: usize,
     /// Number of members that form the cluster; zero for one that joins later.
     founders: usize,
-    conditions: Conditions,
+    pub(super) conditions: Conditions,
     /// Setup of its next start.
     pub(super) setup: Setup,
     pub(super) disk: Disk,
