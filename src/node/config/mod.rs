@@ -50,7 +50,7 @@ pub use value::{Kind, Value, ValueError};
 pub use version::{ETCD_VERSION, KONTIKI_VERSION, version};
 
 use kontiki_client::tls::ClientFiles;
-use kontiki_client::tls::access::{ClientAccess, Login};
+use kontiki_client::tls::access::ClientAccess;
 pub use kontiki_datadir::log::WriteMode as WalWrite;
 pub use kontiki_runtime::io::backend::Backend as IoBackend;
 pub use kontiki_runtime::io::placement::CoreRequest as Cores;

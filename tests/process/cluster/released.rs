@@ -16,7 +16,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 
 use crate::cluster::follow::{Follower, files};
-use crate::cluster::group::{Group, client_command, eventually, put, wait_for};
+use crate::cluster::group::{Group, eventually, put, wait_for};
 
 /// Members of an archive: name, directory and peer port. The port is part of the data, as other members know it. No
 /// other test takes it.

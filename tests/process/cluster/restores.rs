@@ -6,9 +6,7 @@ use std::process::Command;
 
 use kontiki_harness::client::block_on;
 
-use crate::cluster::group::{
-    Group, TIME_MAX, client_command, eventually, get, put, wait_for, wait_for_text,
-};
+use crate::cluster::group::{Group, TIME_MAX, eventually, get, put, wait_for, wait_for_text};
 
 /// Puts `k=saved`, saves a snapshot, puts `k=later`, and kills all members. Returns the snapshot.
 fn save_and_go_on(group: &mut Group) -> PathBuf {
