@@ -5,13 +5,13 @@
 #[error("line {0} is not UTF-8: save the file as UTF-8")]
 pub struct NotText(usize);
 
-/// Decodes UTF-8, or UTF-16 with a byte order mark, and removes that mark. Rejects zero bytes, where YAML would end.
+/// Decodes UTF-8, or UTF-16 with a byte order mark, and removes all leading marks. Rejects zero bytes, where YAML would end.
 pub fn decode(bytes: &[u8]) -> Result<String, NotText> {
     let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
     let is_invalid =
         |letter| letter == '\0' || is_malformed && letter == char::REPLACEMENT_CHARACTER;
     match text.split('\n').position(|line| line.contains(is_invalid)) {
         Some(index) => Err(NotText(index + 1)),
-        None => Ok(text.into_owned()),
+        None => Ok(text.trim_start_matches('\u{feff}').to_owned()),
     }
 }

@@ -101,7 +101,10 @@ mod tests {
     #[test]
     fn parses_passwords() {
         assert_eq!(parse_password(b" a b ").as_deref(), Some(" a b "));
-        for bytes in ["\u{feff}\u{e9}\r\n".as_bytes(), b"\xff\xfe\xe9\0\r\0\n\0"] {
+        for bytes in [
+            "\u{feff}\u{feff}\u{e9}\r\n".as_bytes(),
+            b"\xff\xfe\xe9\0\r\0\n\0",
+        ] {
             assert_eq!(parse_password(bytes).as_deref(), Some("\u{e9}"));
         }
         assert!(parse_password(&[b'a'; 72]).is_some());
