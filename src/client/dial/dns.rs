@@ -171,11 +171,13 @@ async fn ask(
     if !records.is_empty() {
         return Ok(Some(records));
     }
-    let mut is_absent = false;
+    // An SOA record proves only that its own type is absent.
+    let (mut is_absent, mut absent_count) = (false, 0);
     for error in results.into_iter().filter_map(Result::err) {
         match error {
             NetError::Dns(DnsError::NoRecordsFound(none)) => {
-                is_absent |= none.response_code == ResponseCode::NXDomain || none.soa.is_some();
+                is_absent |= none.response_code == ResponseCode::NXDomain;
+                absent_count += usize::from(none.soa.is_some());
             }
             // A server without EDNS rejects the option.
             NetError::Dns(DnsError::ResponseCode(ResponseCode::FormErr | ResponseCode::NotImp))
@@ -186,7 +188,7 @@ async fn ask(
             error => return Err(error),
         }
     }
-    Ok(is_absent.then_some(records))
+    Ok((is_absent || absent_count == types.len()).then_some(records))
 }
 
 fn resolver(

@@ -18,6 +18,9 @@ import (
 // referral is a code for which serveNames sends an empty response, as a server without recursion does.
 const referral dnsmessage.RCode = 14
 
+// referralForIPv4 is the same, but an SOA record proves that the name has no IPv6 address.
+const referralForIPv4 dnsmessage.RCode = 13
+
 // serveNames is the name server until the test ends. Each name whose code is a success has the loopback address.
 func serveNames(t *testing.T, search string, codeOf func(name string) dnsmessage.RCode) {
 	socket := member.Must(net.ListenPacket("udp", "127.0.0.1:53"))
@@ -31,7 +34,12 @@ func serveNames(t *testing.T, search string, codeOf func(name string) dnsmessage
 			member.Must(0, message.Unpack(buffer[:size]))
 			question := message.Questions[0]
 			message.Response, message.RecursionAvailable, message.RCode = true, true, codeOf(question.Name.String())
-			if message.RCode == referral {
+			if message.RCode == referralForIPv4 && question.Type == dnsmessage.TypeAAAA {
+				message.RCode, message.Authorities = dnsmessage.RCodeSuccess, []dnsmessage.Resource{{
+					Header: dnsmessage.ResourceHeader{Name: dnsmessage.MustNewName("test."), Class: dnsmessage.ClassINET},
+					Body:   &dnsmessage.SOAResource{NS: question.Name, MBox: question.Name},
+				}}
+			} else if message.RCode == referral || message.RCode == referralForIPv4 {
 				message.RCode, message.RecursionAvailable, message.Additionals = dnsmessage.RCodeSuccess, false, nil
 			} else if message.RCode == dnsmessage.RCodeSuccess && question.Type == dnsmessage.TypeA {
 				message.Answers = []dnsmessage.Resource{{
@@ -46,7 +54,7 @@ func serveNames(t *testing.T, search string, codeOf func(name string) dnsmessage
 
 // TestShortPodNames: while the lookup of a pod fails, that pod may have the data, so no new cluster is bootstrapped.
 func TestShortPodNames(t *testing.T) {
-	for _, failure := range []dnsmessage.RCode{dnsmessage.RCodeRefused, dnsmessage.RCodeServerFailure, referral} {
+	for _, failure := range []dnsmessage.RCode{dnsmessage.RCodeRefused, dnsmessage.RCodeServerFailure, referral, referralForIPv4} {
 		t.Run(failure.String(), func(t *testing.T) {
 			var isFixed atomic.Bool
 			serveNames(t, "pods.test other.test", func(name string) dnsmessage.RCode {
