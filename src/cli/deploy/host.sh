@@ -189,11 +189,16 @@ log_flag() {
     if [ -L "$1/log" ]; then echo "--wal-dir=$1/log"; fi
 }
 
+# check_version VERSION, as the program prints it.
+check_version() {
+    case "$1" in "kontiki 0."[0-3].*)
+        fail "this package is older than 0.4.0; name a newer package in the inventory, or use the kontiki deploy of its own version" ;;
+    esac
+}
+
 # check_program FLAG...
 check_program() {
-    case "$(/usr/bin/kontiki --version)" in "kontiki 0."[0-3].*)
-        fail "this package is older than 0.4.0; name a newer one in the inventory, or use the kontiki deploy of its own version" ;;
-    esac
+    check_version "$(/usr/bin/kontiki --version)"
     /usr/bin/kontiki "$@" --help >/dev/null || fail "the program of this package does not run here, or rejects a setting"
 }
 
@@ -245,6 +250,7 @@ install_package() {
     command -v dpkg >/dev/null || fail "this host has no dpkg; set package to a release archive"
     receive "$1"
     [ "$(dpkg-deb --field "$work/package" Package)" = kontiki ] || fail "this is not a package of kontiki"
+    check_version "kontiki $(dpkg-deb --field "$work/package" Version)"
     forget_package
     dpkg --force-confold --install "$work/package"
     put $etc/package "$1"
@@ -255,6 +261,8 @@ install_archive() {
     receive "$1"
     tar --extract --gzip --file "$work/package" --directory "$work" --strip-components 1 --no-same-owner
     [ -f "$work/bin/kontiki" ] || fail "this is not a release archive of kontiki"
+    # If programs cannot run from this directory, check_program rejects the version after the installation.
+    check_version "$("$work/bin/kontiki" --version 2>/dev/null)"
     forget_package
     echo "u kontiki - Kontiki $state" | systemd-sysusers -
     for program in kontiki kontiki-load; do

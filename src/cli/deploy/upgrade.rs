@@ -7,7 +7,7 @@ use super::survey::State;
 
 /// Lowest feature level of a cluster that may be upgraded one member at a time.
 pub(super) const FEATURE_LEVEL_MIN: u64 = FeatureLevel::OLDEST.0 as u64;
-/// Beginnings of the versions before 0.4.0. `check_program` in `host.sh` rejects their packages.
+/// Beginnings of the versions before 0.4.0. `check_version` in `host.sh` rejects their packages.
 const OLD_VERSIONS: [&str; 3] = ["0.1.", "0.2.", "0.3."];
 
 /// Fails if a running member is too old, or if its package is to change while the feature level is too low.

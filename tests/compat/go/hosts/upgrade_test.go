@@ -25,6 +25,11 @@ func TestOperationsCheckVersions(t *testing.T) {
 	contains(t, fmt.Sprint(err), "this package is older than 0.4.0", "runs with its previous files")
 	h.run("cmp /usr/bin/kontiki /proc/" + pid + "/exe")
 
+	s.deb = repack(t, current, `sed -i 's/^Version: .*/Version: 0.3.0/' DEBIAN/control`)
+	_, err = s.try("--apply")
+	contains(t, fmt.Sprint(err), "this package is older than 0.4.0")
+	h.run(`[ "$(dpkg-query --show --showformat '${Version}' kontiki)" != 0.3.0 ]`)
+
 	s.deb = repack(t, current, "true")
 	contains(t, s.once(), "m0: package: ")
 }
