@@ -403,7 +403,7 @@ impl Reply {
             return Err(Refusal::OtherMember);
         }
         let judged = admission.judge(&from.greeting());
-        // These come before the peer's reason. A rejection of its incarnation would make this member exit.
+        // These rejections come before the peer's reason. A rejection of its incarnation would make this member exit.
         if let Err(own_reason @ (Rejection::OtherHistory | Rejection::OldBuild)) = judged
             && from.shard == own.shard
         {

@@ -8,7 +8,7 @@
 //!
 //! When the connection in use stalls, a healthy spare takes over, until a fresh connection with a higher rank does. The
 //! stalled one stays open, because it may still deliver. Messages that are left on a former connection are lost silently.
-//! The shard repeats most of them. A forward without a term, or a write below feature level 11, times out instead.
+//! The shard repeats most of them. A forward without a term times out instead.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
