@@ -18,7 +18,7 @@ use kontiki_engine::shard::event::{
 use super::ServerError;
 use super::member::Shared;
 use super::setting_file::{self, SettingFileError};
-use super::upkeep::{PAUSE_BUSY, PAUSE_SETTLED, PAUSE_WAITING, RootShard, Warning};
+use super::upkeep::{PAUSE_BUSY, PAUSE_SETTLED, PAUSE_WAITING, RootShard, RoundError, Warning};
 use crate::config::Config;
 use kontiki_datadir::directory::{DataDirectory, DirectoryError};
 use kontiki_datadir::identity::Identity;
@@ -90,25 +90,6 @@ pub(super) struct RootPassword {
     /// Password and hash that matched last. Comparing them again would cost as much as a login.
     matched: Option<(String, Vec<u8>)>,
     warning: Warning,
-}
-
-#[derive(Debug, thiserror::Error)]
-enum RoundError {
-    #[error(transparent)]
-    File(#[from] SettingFileError),
-    #[error(transparent)]
-    Shard(#[from] Refusal),
-    #[error(transparent)]
-    Mark(#[from] DirectoryError),
-    #[error("cannot read random bytes: {0}")]
-    Random(#[from] io::Error),
-    #[error("there is no leader")]
-    NoLeader,
-    #[error(
-        "the user root was added without a password, and cannot get one. Run `etcdctl auth disable` with root's \
-         certificate; a member then creates the user anew and enables authentication"
-    )]
-    NoPassword,
 }
 
 impl RootPassword {

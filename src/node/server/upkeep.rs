@@ -5,6 +5,7 @@
 //! it is forwarded, so with authentication only the leader can make changes.
 
 use std::future::poll_fn;
+use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,10 +17,11 @@ use kontiki_engine::shard::event::{
 
 use super::member::Shared;
 use super::root_password::RootPassword;
+use super::setting_file::SettingFileError;
 use super::stateful_set::Scaler;
 use super::{ServerError, system};
 use crate::config::Config;
-use kontiki_datadir::directory::DataDirectory;
+use kontiki_datadir::directory::{DataDirectory, DirectoryError};
 use kontiki_datadir::identity::Identity;
 use kontiki_replica::driver::router::Router;
 use kontiki_runtime::io::backend::Backend;
@@ -34,6 +36,28 @@ pub(super) const PAUSE_BUSY: Duration = Duration::from_millis(100);
 pub(super) const PAUSE_WAITING: Duration = Duration::from_millis(500);
 /// Pause while the cluster is as wanted.
 pub(super) const PAUSE_SETTLED: Duration = Duration::from_secs(5);
+
+/// Reason why a round has not made its change.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RoundError {
+    #[error(transparent)]
+    File(#[from] SettingFileError),
+    #[error(transparent)]
+    Shard(#[from] Refusal),
+    #[error(transparent)]
+    Mark(#[from] DirectoryError),
+    #[error("cannot read random bytes: {0}")]
+    Random(#[from] io::Error),
+    #[error("there is no leader")]
+    NoLeader,
+    #[error(
+        "the user root was added without a password, and cannot get one. Run `etcdctl auth disable` with root's \
+         certificate; a member then creates the user anew and enables authentication"
+    )]
+    NoPassword,
+    #[error("{0}")]
+    Obstacle(String),
+}
 
 /// Starts the thread, if a flag needs it. The first core must run the result.
 pub(super) fn start(

@@ -3,7 +3,6 @@
 //! The leader makes at most one change in a round. The shard checks that change again, as it does for a client. A
 //! member without a leader looks for proof of its own removal, because all peers that it knows may have been replaced.
 
-use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,8 +17,10 @@ use super::plan::{self, Leader, Listed, Own, Pod, Role, Step};
 use super::survey::Survey;
 use super::volume;
 use crate::config::{Config, REPLICAS_MAX, StatefulSet};
-use crate::server::setting_file::{self, SettingFileError};
-use crate::server::upkeep::{PAUSE_BUSY, PAUSE_SETTLED, PAUSE_WAITING, RootShard, Warning};
+use crate::server::setting_file;
+use crate::server::upkeep::{
+    PAUSE_BUSY, PAUSE_SETTLED, PAUSE_WAITING, RootShard, RoundError, Warning,
+};
 use kontiki_datadir::directory::{DataDirectory, DirectoryError};
 use kontiki_datadir::identity::Identity;
 use kontiki_datadir::marks::Mark;
@@ -39,20 +40,6 @@ pub(in crate::server) struct Scaler {
     /// Survey of the previous round, if this member was the leader then.
     earlier: Vec<Pod>,
     warning: Warning,
-}
-
-#[derive(Debug, thiserror::Error)]
-enum RoundError {
-    #[error(transparent)]
-    File(#[from] SettingFileError),
-    #[error(transparent)]
-    Shard(#[from] Refusal),
-    #[error(transparent)]
-    Mark(#[from] DirectoryError),
-    #[error("cannot read random bytes: {0}")]
-    Random(#[from] io::Error),
-    #[error("{0}")]
-    Obstacle(String),
 }
 
 impl Scaler {
