@@ -192,9 +192,13 @@ impl<'a, R: ReadAt + ?Sized> Archive<'a, R> {
     /// [`ExportError`] if the checkpoint is damaged.
     pub fn snapshot(&self, scratch: NewScratch<'_>) -> Result<Snapshot<'_, R>, ExportError> {
         let content = self.read_content(scratch)?;
-        let mut measuring = Measuring(Writer::measure());
+        // A writer that measures has no output.
+        let mut measuring = Writing {
+            writer: Writer::measure(),
+            send: &mut |_| ControlFlow::Continue(()),
+        };
         content.put_buckets(&mut measuring, Parts::Sizes)?;
-        let layout = measuring.0.finish();
+        let layout = measuring.writer.finish();
         Ok(Snapshot { content, layout })
     }
 
@@ -410,24 +414,6 @@ fn base_key(revision: Revision) -> impl Deref<Target = [u8]> {
         is_tombstone: false,
     }
     .to_bytes()
-}
-
-struct Measuring(Writer);
-
-impl Sink for Measuring {
-    fn bucket(&mut self, name: &str) {
-        self.0.bucket(name);
-    }
-
-    fn add(
-        &mut self,
-        key: &[u8],
-        value_bytes: usize,
-        value: &mut dyn FnMut(&mut Vec<u8>),
-    ) -> Result<(), ExportError> {
-        self.0.add(key, value_bytes, value);
-        Ok(())
-    }
 }
 
 struct Writing<'s> {
