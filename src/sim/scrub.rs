@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kontiki_engine::base::limits::CHECKPOINT_RETRY_SECONDS;
 use kontiki_engine::shard::event::Event;
-use kontiki_engine::wal::check_sealed_from;
+use kontiki_engine::wal::check_sealed;
 
 use super::checker::{Promise, Verdict, broken};
 use super::cluster::{Cluster, Next};
@@ -66,7 +66,7 @@ impl Cluster {
         );
         let finding = sealed.iter().find_map(|segment| {
             let mut file = disk.source(segment.summary.sequence);
-            check_sealed_from(disk.geometry(), identity, segment, &mut file).err()
+            check_sealed(disk.geometry(), identity, segment, &mut file).err()
         });
         let newest = disk.checkpoints().next().map(|(name, _)| name);
         let spoiled = newest.filter(|&name| disk.is_spoiled(name));

@@ -45,7 +45,7 @@ pub use read::entries;
 pub use record::CommitSequence;
 pub use recover::{Checkpoint, Recovered, Recovery, Replayed, SegmentFile};
 pub use retain::{Location, SegmentSummary};
-pub use scrub::{SealedDamage, SealedSegment, check_sealed, check_sealed_from};
+pub use scrub::{SealedDamage, SealedSegment, check_sealed};
 pub use segment::{Geometry, LogIdentity, SegmentHeader, SegmentSequence};
 pub use source::{InMemory, SegmentSource, UnreadablePages};
 pub use stage::StageError;

@@ -7,7 +7,7 @@ use crate::base::planted::Planted;
 use crate::wal::record::{CommitError, CommitSequence, Expected};
 use crate::wal::retain::SegmentSummary;
 use crate::wal::segment::{Geometry, HeaderError, LogIdentity, SegmentHeader, SegmentSequence};
-use crate::wal::source::{InMemory, SegmentSource};
+use crate::wal::source::SegmentSource;
 
 /// A segment behind the active one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,19 +60,6 @@ pub enum SealedCause {
 /// # Errors
 /// [`SealedDamage`].
 pub fn check_sealed(
-    geometry: Geometry,
-    identity: LogIdentity,
-    sealed: &SealedSegment,
-    bytes: &[u8],
-) -> Result<(), SealedDamage> {
-    check_sealed_from(geometry, identity, sealed, &mut InMemory::new(bytes))
-}
-
-/// Does the same as [`check_sealed`] for a file that is read in parts.
-///
-/// # Errors
-/// [`SealedDamage`].
-pub fn check_sealed_from(
     geometry: Geometry,
     identity: LogIdentity,
     sealed: &SealedSegment,

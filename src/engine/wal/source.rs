@@ -54,7 +54,8 @@ pub struct InMemory<'a> {
 }
 
 impl InMemory<'_> {
-    pub(super) fn new(bytes: &[u8]) -> InMemory<'_> {
+    #[must_use]
+    pub fn new(bytes: &[u8]) -> InMemory<'_> {
         InMemory::with_unreadable(bytes, BTreeSet::new())
     }
 

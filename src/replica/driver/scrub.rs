@@ -10,7 +10,7 @@ use std::rc::Rc;
 
 use kontiki_engine::base::Index;
 use kontiki_engine::base::limits::{SCRUB_INTERVAL, SCRUB_SEGMENT_PAUSE};
-use kontiki_engine::wal::{Geometry, LogIdentity, SealedDamage, SealedSegment, check_sealed_from};
+use kontiki_engine::wal::{Geometry, LogIdentity, SealedDamage, SealedSegment, check_sealed};
 
 use super::router::Doorbell;
 use kontiki_datadir::checkpoint::damaged_checkpoint;
@@ -112,7 +112,7 @@ pub async fn check(
     let path = directory.join(segment.summary.sequence.file_name());
     let checked = run_background("scrub", move || {
         read_segment(&path, |file| {
-            let damage = check_sealed_from(geometry, identity, &segment, file).err();
+            let damage = check_sealed(geometry, identity, &segment, file).err();
             if !file.unreadable().is_empty() {
                 unreadable::retire(&path, file.unreadable());
             }

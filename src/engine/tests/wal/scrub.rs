@@ -1,6 +1,6 @@
 //! A scrub over sealed segments: silent on what was written, and loud about every sector that changed.
 
-use kontiki_engine::wal::check_sealed;
+use kontiki_engine::wal::{InMemory, check_sealed};
 
 use crate::disk::{Disk, identity};
 
@@ -19,7 +19,13 @@ fn every_used_sector() {
     for segment in sealed {
         let name = segment.summary.sequence.0;
         let intact = disk.files[&name].clone();
-        check_sealed(disk.geometry, identity(), &segment, &intact).expect("intact");
+        check_sealed(
+            disk.geometry,
+            identity(),
+            &segment,
+            &mut InMemory::new(&intact),
+        )
+        .expect("intact");
         let used: Vec<_> = disk
             .commits
             .iter()
@@ -36,7 +42,12 @@ fn every_used_sector() {
             let mut flipped = intact.clone();
             // The sector's first byte in use: padding behind a commit's records says nothing.
             flipped[at] ^= 0x10;
-            let found = check_sealed(disk.geometry, identity(), &segment, &flipped);
+            let found = check_sealed(
+                disk.geometry,
+                identity(),
+                &segment,
+                &mut InMemory::new(&flipped),
+            );
             assert_eq!(found.is_err(), held, "segment {name}, offset {at}");
         }
     }
@@ -51,7 +62,9 @@ fn whole_files() {
     }
     let sealed = disk.appender.sealed_segments();
     let bytes = &disk.files[&1];
-    let check = |bytes: &[u8], owner| check_sealed(disk.geometry, owner, &sealed[0], bytes);
+    let check = |bytes: &[u8], owner| {
+        check_sealed(disk.geometry, owner, &sealed[0], &mut InMemory::new(bytes))
+    };
     assert!(check(bytes, identity()).is_ok());
     assert!(check(&bytes[..bytes.len() - 1], identity()).is_err());
     assert!(check(&disk.files[&2], identity()).is_err());

@@ -2,7 +2,7 @@
 
 use kontiki_engine::base::{HardState, Index, MemberId, Term};
 use kontiki_engine::wal::{
-    Checkpoint, InMemory, Outcome, SegmentSequence, UnreadablePages, check_sealed_from,
+    Checkpoint, InMemory, Outcome, SegmentSequence, UnreadablePages, check_sealed,
 };
 
 use crate::disk::{Disk, Found, identity, recover_without};
@@ -64,7 +64,7 @@ fn scrubbed() {
     let name = sealed.summary.sequence.0;
     for page in 0..8 {
         let mut file = InMemory::with_unreadable(&disk.files[&name], [(page * PAGE) as u64].into());
-        let damage = check_sealed_from(disk.geometry, identity(), &sealed, &mut file).err();
+        let damage = check_sealed(disk.geometry, identity(), &sealed, &mut file).err();
         let is_used = page == 0 || page == 7 || has_commit(&disk, name, page);
         let is_named = damage.map(|damage| damage.to_string().contains("disk read error"));
         assert_eq!(is_named, is_used.then_some(true), "page {page}");
