@@ -50,18 +50,14 @@ pub struct Reason(pub u32);
 impl Reason {
     pub const NO_ERROR: Reason = Reason(0);
     pub const PROTOCOL_ERROR: Reason = Reason(1);
-    pub const INTERNAL_ERROR: Reason = Reason(2);
     pub const FLOW_CONTROL_ERROR: Reason = Reason(3);
-    pub const SETTINGS_TIMEOUT: Reason = Reason(4);
     pub const STREAM_CLOSED: Reason = Reason(5);
     pub const FRAME_SIZE_ERROR: Reason = Reason(6);
     pub const REFUSED_STREAM: Reason = Reason(7);
     pub const CANCEL: Reason = Reason(8);
     pub const COMPRESSION_ERROR: Reason = Reason(9);
-    pub const CONNECT_ERROR: Reason = Reason(10);
     pub const ENHANCE_YOUR_CALM: Reason = Reason(11);
     pub const INADEQUATE_SECURITY: Reason = Reason(12);
-    pub const HTTP_1_1_REQUIRED: Reason = Reason(13);
 }
 
 impl fmt::Display for Reason {
