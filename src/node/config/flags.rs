@@ -54,7 +54,7 @@ impl Group {
 /// One flag.
 #[derive(Clone, Copy, Debug)]
 pub struct Flag {
-    /// Without dashes; also the key in the configuration file, unless [`Flag::file_key`] says more.
+    /// Without dashes; also the key in the configuration file, unless [`FILE_SECTIONS`] lists the flag.
     pub name: &'static str,
     /// Kind of the value.
     pub kind: Kind,
@@ -154,16 +154,6 @@ impl Flag {
             value
         };
         shown.to_owned()
-    }
-
-    /// Returns the section and key of the configuration file that set the flag. Most have no section.
-    #[must_use]
-    pub fn file_key(&self) -> (Option<&'static str>, &'static str) {
-        let nested = FILE_SECTIONS.iter().find_map(|(section, keys)| {
-            let (key, _) = keys.iter().find(|(_, flag)| *flag == self.name)?;
-            Some((Some(*section), *key))
-        });
-        nested.unwrap_or((None, self.name))
     }
 }
 
@@ -482,13 +472,14 @@ mod tests {
         }
     }
 
-    /// Goal: every nested key of the file belongs to a flag.
+    /// Goal: every nested key of the file belongs to a flag of its own.
     #[test]
     fn sections_lead_to_flags() {
+        let mut seen = std::collections::BTreeSet::new();
         for (section, keys) in FILE_SECTIONS {
             for (key, flag) in *keys {
                 let flag = find(flag).unwrap_or_else(|| panic!("{section}.{key}"));
-                assert_eq!(flag.file_key(), (Some(*section), *key));
+                assert!(seen.insert(flag.name), "{section}.{key}");
             }
         }
         assert_eq!(
