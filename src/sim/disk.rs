@@ -217,12 +217,6 @@ impl Disk {
         });
     }
 
-    /// Returns whether unsynced writes exist.
-    #[must_use]
-    pub fn has_unsynced(&self) -> bool {
-        !self.unsynced.is_empty()
-    }
-
     /// Syncs everything in the page cache.
     pub fn sync(&mut self, now: Instant) {
         for write in std::mem::take(&mut self.unsynced) {
@@ -339,7 +333,7 @@ mod tests {
                 None => disk.sync(Instant(1)),
                 Some(tear) => disk.power_cut(tear, &mut Dice::new(7, 0), Instant(1)),
             }
-            assert!(!disk.has_unsynced());
+            assert!(disk.unsynced.is_empty());
             assert_eq!(disk.read(SEGMENT)[4_096..8_192], [1; PAGE]);
             let sectors = disk.read(SEGMENT)[8_192..8_192 + 4 * PAGE].chunks(SECTOR_SIZE_BYTES);
             let kept = sectors.filter(|sector| *sector == [2; SECTOR_SIZE_BYTES]);
