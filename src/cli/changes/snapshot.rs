@@ -1,13 +1,9 @@
 //! The download of a snapshot, and the files that hold it.
 
-use std::fs::{self, File};
-use std::io;
-use std::path::Path;
 use std::time::Duration;
 
 use kontiki_client::{Client, ClientError, Request as _, TICK, now};
 use kontiki_datadir::checkpoint::PacedFile;
-use kontiki_datadir::private;
 pub(crate) use kontiki_engine::keyspace::v2::FIRST_INDEX as V2_INDEX_FIRST;
 use kontiki_engine::keyspace::v2::Item;
 use kontiki_etcd::api::maintenance::{SnapshotRequest, SnapshotResponse};
@@ -17,7 +13,6 @@ use kontiki_etcd::api::status::Code;
 use kontiki_etcd::backup::bbolt::{self, FileError};
 use kontiki_etcd::backup::digest::FileDigest;
 use kontiki_etcd::backup::v2;
-use kontiki_runtime::io::random::random_u64;
 
 use crate::terminal::failure::{Failure, Outcome};
 
@@ -85,12 +80,4 @@ pub(crate) fn receive_snapshot(
         }
     }
     Err(ClientError::Late.into())
-}
-
-/// Returns a new file in `directory` that has no name, so that a kill leaves nothing behind.
-pub(crate) fn scratch_file(directory: &Path) -> io::Result<File> {
-    let path = directory.join(format!("kontiki-{:016x}.tmp", random_u64()?));
-    let file = private::create_new(&path)?;
-    fs::remove_file(path)?;
-    Ok(file)
 }

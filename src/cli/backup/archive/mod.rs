@@ -52,7 +52,7 @@ use self::segment::Segment;
 pub(crate) use self::store::RENEWAL_INTERVAL;
 use self::store::Store;
 pub(crate) use self::trees::{TREE_BYTES_MAX, Tree, TreeMark};
-use crate::changes::snapshot::{V2_INDEX_FIRST, scratch_file};
+use crate::changes::snapshot::V2_INDEX_FIRST;
 use crate::changes::{Position, Revision, numbers_text, time_text};
 
 /// Bytes of a snapshot in one object.
@@ -257,7 +257,7 @@ impl Archive {
 
     /// Joins the parts of a shard's snapshot in a file without a name, in `directory`.
     fn download(&self, parts: &[Name], directory: &Path) -> Result<PacedFile> {
-        let mut file = scratch_file(directory).map_err(file_error(directory))?;
+        let mut file = tempfile::tempfile_in(directory).map_err(file_error(directory))?;
         for part in parts {
             let bytes = with_retries(|| self.read(*part))?;
             file.write_all(&bytes).map_err(file_error(directory))?;
@@ -268,7 +268,7 @@ impl Archive {
     /// Returns a new file without a name, for a snapshot on its way into the archive.
     pub(crate) fn scratch_file(&self) -> io::Result<File> {
         let directory = self.store.scratch_directory();
-        let file = scratch_file(&directory);
+        let file = tempfile::tempfile_in(&directory);
         file.map_err(|error| io::Error::other(file_error(&directory)(error)))
     }
 

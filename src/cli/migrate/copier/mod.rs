@@ -21,7 +21,7 @@ use super::load::load;
 use super::note;
 use super::retries::Retries;
 use super::target::{Setback, Target};
-use crate::changes::snapshot::{open_database, scratch_file};
+use crate::changes::snapshot::open_database;
 use crate::changes::stream::{Break, ChangeStream, StreamError, read_header, take_snapshot};
 use crate::connect::keys::ZERO;
 use crate::terminal::failure::{Failure, Outcome};
@@ -251,9 +251,9 @@ impl Copier {
         note("Taking a snapshot of the source");
         let begun = now();
         let mut snapshot = self.retry(|source| {
-            let create = || scratch_file(&std::env::temp_dir());
-            let taken =
-                progress::show_io("Downloading", || take_snapshot(source, create, || false));
+            let taken = progress::show_io("Downloading", || {
+                take_snapshot(source, tempfile::tempfile, || false)
+            });
             taken.inspect_err(|_| source.fail_over())
         })?;
         if snapshot.files.len() > 1 {
