@@ -326,36 +326,26 @@ impl ApplyJob {
                 self.digest.floor(self.floor);
                 self.answer(ApplyResponse::Compact);
             }
-            ArchivedEffect::GrantLease { id, ttl_seconds } => {
-                steps.take();
-                let (id, ttl_seconds) = (LeaseId(id.to_native()), ttl_seconds.to_native());
-                let index = self.index.expect("effects need an index");
-                keyspace.leases.grant(
-                    index,
-                    id,
-                    Grant {
-                        ttl_seconds,
-                        generation: index,
-                    },
-                );
-                keyspace.tally.leases_granted += 1;
-                self.digest.lease(id, ttl_seconds);
-                self.answer(ApplyResponse::LeaseGranted { id, ttl_seconds });
-            }
-            ArchivedEffect::AdoptLease {
-                id,
-                ttl_seconds,
-                generation,
+            ArchivedEffect::GrantLease { id, ttl_seconds }
+            | ArchivedEffect::AdoptLease {
+                id, ttl_seconds, ..
             } => {
                 steps.take();
                 let (id, ttl_seconds) = (LeaseId(id.to_native()), ttl_seconds.to_native());
                 let index = self.index.expect("effects need an index");
+                let generation = match effect {
+                    ArchivedEffect::AdoptLease { generation, .. } => Index(generation.to_native()),
+                    _ => {
+                        keyspace.tally.leases_granted += 1;
+                        index
+                    }
+                };
                 keyspace.leases.grant(
                     index,
                     id,
                     Grant {
                         ttl_seconds,
-                        generation: Index(generation.to_native()),
+                        generation,
                     },
                 );
                 self.digest.lease(id, ttl_seconds);
