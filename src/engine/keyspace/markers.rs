@@ -36,12 +36,6 @@ impl Keyspace {
         self.keys.find(&[]).is_some()
     }
 
-    /// Returns the oldest revision from which a watch gets every event.
-    #[must_use]
-    pub fn events_floor(&self) -> i64 {
-        self.first_whole_revision(self.compacted_revision())
-    }
-
     /// Returns the oldest revision with all its events, for a reader whose floor is `main`.
     pub(super) fn first_whole_revision(&self, main: i64) -> i64 {
         let is_at_floor = |key: &[u8]| {

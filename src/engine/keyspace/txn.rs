@@ -58,14 +58,6 @@ pub struct Script {
 
 const _: () = assert!(size_of::<Plan>() <= MOVED_BYTES_MAX);
 
-impl Script {
-    /// The main revision that the request was evaluated against.
-    #[must_use]
-    pub fn revision(&self) -> i64 {
-        self.revision
-    }
-}
-
 /// One operation of a script.
 #[derive(Debug)]
 pub(super) enum Step {

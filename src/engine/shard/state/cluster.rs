@@ -613,12 +613,6 @@ impl ClusterState {
         self.head.level
     }
 
-    /// The committed cluster version, when it is decided.
-    #[must_use]
-    pub fn version(&self) -> Option<(u32, u32)> {
-        self.committed.version
-    }
-
     pub(crate) fn is_downgraded(&self) -> bool {
         self.committed.is_downgraded
     }
