@@ -201,12 +201,6 @@ impl Router {
         self.parked
             .update(|count| if begins { count + 1 } else { count - 1 });
     }
-
-    /// Returns the number of open connections.
-    #[must_use]
-    pub fn connection_count(&self) -> usize {
-        self.slots.borrow().len()
-    }
 }
 
 /// A request was not accepted. Its client should retry later.
