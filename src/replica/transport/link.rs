@@ -600,7 +600,7 @@ mod tests {
     use kontiki_engine::shard::peer_queue::Class;
 
     use super::*;
-    use crate::transport::peer_socket::PeerSocket;
+    use crate::transport::peer_socket::{PeerSocket, open};
     use crate::transport::table::Table;
     use kontiki_runtime::io::executor::on_each_backend;
     use kontiki_runtime::io::net::{self, Sharing};
@@ -612,7 +612,8 @@ mod tests {
         let url = Url::parse(&format!("http://{address}")).expect("a URL");
         let (id, shard) = (MemberId(1), ShardId(0));
         let config = TransportConfig::new(ClusterId(1), id, Incarnation(1), shard);
-        let socket = PeerSocket::connect(&url, address, None).await;
+        let stream = open(address, None).await.expect("it listens");
+        let socket = PeerSocket::dialed(&url, stream, None).await;
         let hello = Hello {
             from: Own::new(
                 config.cluster,

@@ -90,18 +90,6 @@ pub struct Sender(Rc<MovingSocket>);
 pub struct Receiver(Rc<MovingSocket>);
 
 impl PeerSocket {
-    /// Connects to one address of `url`. Wrap in [`kontiki_runtime::io::executor::timeout`] for a bound shorter than the kernel's.
-    ///
-    /// # Errors
-    /// The kernel's error, or that of the TLS handshake.
-    pub async fn connect(
-        url: &Url,
-        address: SocketAddr,
-        tls: Option<&Tls>,
-    ) -> io::Result<PeerSocket> {
-        PeerSocket::dialed(url, open(address, None).await?, tls).await
-    }
-
     /// Makes the TLS handshake, if `url` needs one, over a stream of [`open`].
     pub(super) async fn dialed(
         url: &Url,
@@ -472,6 +460,6 @@ mod tests {
 
     async fn connect(address: SocketAddr) -> io::Result<PeerSocket> {
         let url = Url::parse(&format!("http://{address}")).expect("a URL");
-        PeerSocket::connect(&url, address, None).await
+        PeerSocket::dialed(&url, open(address, None).await?, None).await
     }
 }
