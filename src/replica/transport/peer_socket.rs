@@ -443,7 +443,8 @@ mod tests {
     fn refused_and_resolved() {
         on_each_backend(async || {
             let (dialed, accepted, serving) = pair("127.0.0.1:0").await;
-            let address = dialed.sender.0.stream.peer_addr();
+            let peer = dialed.sender.0.stream.socket().peer_addr();
+            let address = peer.expect("connected").as_socket().expect("TCP");
             drop((dialed, accepted));
             serving.cancel().await;
             let refused = timeout(SILENCE, connect(address)).await;

@@ -338,7 +338,6 @@ impl Accepted {
     pub fn into_stream(self) -> TcpStream {
         TcpStream {
             socket: Watched::new(self.socket),
-            peer: self.peer,
         }
     }
 }
@@ -348,7 +347,6 @@ impl Accepted {
 #[derive(Debug)]
 pub struct TcpStream {
     socket: Watched<Socket>,
-    peer: SocketAddr,
 }
 
 impl TcpStream {
@@ -380,10 +378,7 @@ impl TcpStream {
             connected => connected,
         };
         poll_fn(|cx| socket.poll(Direction::Write, cx, connect)).await?;
-        Ok(TcpStream {
-            socket,
-            peer: address,
-        })
+        Ok(TcpStream { socket })
     }
 
     /// Releases the connection from this core. Must be called before it is sent to another one.
@@ -432,20 +427,6 @@ impl TcpStream {
         send: impl FnMut(&Socket) -> io::Result<usize>,
     ) -> Poll<io::Result<usize>> {
         self.socket.poll(Direction::Write, cx, send)
-    }
-
-    /// Returns the address of the other side.
-    #[must_use]
-    pub fn peer_addr(&self) -> SocketAddr {
-        self.peer
-    }
-
-    /// Returns the address of this side.
-    ///
-    /// # Errors
-    /// The kernel's error.
-    pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        local_address(self.socket())
     }
 }
 
@@ -605,7 +586,8 @@ mod tests {
                 }
                 executor::sleep(Duration::from_millis(1)).await;
             };
-            assert_eq!(accepted.peer_addr(), client.local_addr().expect("known"));
+            let own = local_address(client.socket()).expect("known");
+            assert_eq!(accepted.peer_addr(), own);
             let mut stream = accepted.into_stream();
             let mut buffer = [0; 8];
             let span = Duration::from_millis(5);
