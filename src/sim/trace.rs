@@ -239,7 +239,6 @@ pub struct Trace {
     keep: Keep,
     kept: VecDeque<Line>,
     hash: Xxh3,
-    count: u64,
 }
 
 impl Trace {
@@ -250,24 +249,16 @@ impl Trace {
             keep,
             kept: VecDeque::new(),
             hash: Xxh3::new(),
-            count: 0,
         }
     }
 
     /// Adds a line.
     pub fn add(&mut self, line: Line) {
-        self.count += 1;
         line.hash(&mut self.hash);
         if self.keep == Keep::Tail && self.kept.len() == SIM_TRACE_LINES_KEPT {
             self.kept.pop_front();
         }
         self.kept.push_back(line);
-    }
-
-    /// Returns the number of lines so far.
-    #[must_use]
-    pub fn count(&self) -> u64 {
-        self.count
     }
 
     /// Returns a hash over every line so far.

@@ -60,7 +60,6 @@ pub struct History {
     floor_asked: i64,
     /// Committed deletions that no response has explained.
     unexplained: Vec<i64>,
-    answered: u64,
 }
 
 /// Kind of a response.
@@ -113,12 +112,6 @@ impl History {
     #[must_use]
     pub fn floor(&self) -> i64 {
         self.floor_acknowledged
-    }
-
-    /// Returns the number of requests with a response, refusals included.
-    #[must_use]
-    pub fn answered(&self) -> u64 {
-        self.answered
     }
 
     /// Accepts compactions that no client of this shard has asked for.
@@ -245,7 +238,6 @@ impl History {
     ) -> Result<Outcome, Violation> {
         let operation = &self.operations[number as usize];
         assert_eq!(operation.state, State::Open, "answered twice: {number}");
-        self.answered += 1;
         let outcome = match result {
             Ok(response) => {
                 self.carried_out(number, revision, response)?;
