@@ -97,19 +97,12 @@ pub enum Event<'a, F> {
 
 /// End of a connection, because the peer has broken the protocol or a limit. The frame that tells the peer is the last
 /// of [`Connection::output`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{reason}: {text}")]
 pub struct Closed {
     pub reason: Reason,
     pub text: &'static str,
 }
-
-impl fmt::Display for Closed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.reason, self.text)
-    }
-}
-
-impl std::error::Error for Closed {}
 
 impl Closed {
     pub(crate) fn protocol(text: &'static str) -> Closed {
