@@ -9,6 +9,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kontiki_client::clock::pause;
 use kontiki_client::permission;
 use kontiki_engine::base::ShardId;
 use rustix::fs::{FlockOperation, flock, syncfs};
@@ -16,7 +17,6 @@ use rustix::fs::{FlockOperation, flock, syncfs};
 use super::imported::{self, EtcdData};
 use super::media::{self, is_media_error};
 use super::private;
-use kontiki_client::clock::pause;
 
 /// The data directory cannot be used.
 #[derive(Debug, thiserror::Error)]

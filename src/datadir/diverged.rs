@@ -8,11 +8,11 @@ use std::path::Path;
 use kontiki_engine::checkpoint::CheckpointId;
 use kontiki_engine::shard::event::{DivergenceOutcome, EndReason, KnownMembers};
 use kontiki_engine::wal::SegmentSequence;
+use kontiki_runtime::io::fatal::fatal;
 
 use super::directory::{self, files_in, may_exist};
 use super::known::{self, KnownError};
 use super::marks::Mark;
-use kontiki_runtime::io::fatal::fatal;
 
 /// Directory of the old files, within that of the log and that of the checkpoints.
 const ASIDE: &str = "set-aside";

@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 
 use kontiki_engine::base::limits::PAGE_SIZE_BYTES;
 use kontiki_engine::wal::CommitNote;
+use kontiki_runtime::io::mmap::MappedSegment;
 
 use super::directory::{DirectoryError, read_file};
 use super::private;
-use kontiki_runtime::io::mmap::MappedSegment;
 
 const FILE: &str = "last-commit";
 

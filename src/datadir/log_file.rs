@@ -16,17 +16,17 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use kontiki_client::clock::pause;
 use kontiki_engine::base::limits::PAGE_SIZE_BYTES;
 use kontiki_engine::frame::PageBuffer;
+use kontiki_runtime::io::fatal::fatal;
+use kontiki_runtime::io::mmap::{MappedSegment, dirtied_bytes};
 use rustix::param::page_size;
 
 use super::directory::is_out_of_space;
 use super::log::Parts;
 use super::presence;
 use super::segments::{SPACE_RETRY, drop_cached_pages};
-use kontiki_client::clock::pause;
-use kontiki_runtime::io::fatal::fatal;
-use kontiki_runtime::io::mmap::{MappedSegment, dirtied_bytes};
 
 /// Types of file systems that give each write new blocks, from statfs(2): btrfs, ZFS, bcachefs, F2FS, NILFS.
 const COPY_ON_WRITE: [u32; 5] = [0x9123_683e, 0x2fc1_2fc1, 0xca45_1a4e, 0xf2f5_2010, 0x3434];

@@ -11,13 +11,13 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use kontiki_client::clock::pause;
 use kontiki_engine::base::limits::PAGE_SIZE_BYTES;
 use kontiki_engine::frame::PageBuffer;
+use kontiki_runtime::io::random::random_u128;
 use rustix::fs::{Advice, fadvise};
 
 use super::{bulk, private};
-use kontiki_client::clock::pause;
-use kontiki_runtime::io::random::random_u128;
 
 /// Pause before the second attempt of a read.
 const READ_RETRY: Duration = Duration::from_secs(1);

@@ -15,15 +15,15 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use kontiki_client::advice::absence::{Absence, METRIC};
+use kontiki_client::clock::pause;
 use kontiki_engine::base::ShardId;
+use kontiki_runtime::io::background::spawn_background;
+use kontiki_runtime::io::meters::gauges;
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 
 use super::checkpoint::checkpoints_in;
 use super::directory::{DataDirectory, DirectoryError, failed, leads_to};
 use super::identity;
-use kontiki_client::clock::pause;
-use kontiki_runtime::io::background::spawn_background;
-use kontiki_runtime::io::meters::gauges;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -14,6 +14,8 @@ use crossbeam::channel::bounded;
 use kontiki_engine::base::limits::{MIB, PAGE_SIZE_BYTES};
 use kontiki_engine::frame::PageBuffer;
 use kontiki_engine::wal::SegmentSource;
+use kontiki_runtime::io::background::spawn_background;
+use kontiki_runtime::io::mmap;
 use memmap2::MmapMut;
 use rustix::fs::{Advice, fadvise};
 
@@ -21,8 +23,6 @@ use super::directory::{DirectoryError, failed};
 use super::log::WriteMode;
 use super::media::{self, is_media_error};
 use super::{bulk, pace};
-use kontiki_runtime::io::background::spawn_background;
-use kontiki_runtime::io::mmap;
 
 /// Size of one read: large enough for the full speed of a disk.
 const READ_BYTES: usize = MIB as usize;

@@ -6,9 +6,9 @@
 use std::path::Path;
 
 use kontiki_engine::shard::event::EndReason;
+use kontiki_runtime::io::fatal::{EXIT_CODE_REMOVED, fatal_with};
 
 use super::marks::Mark;
-use kontiki_runtime::io::fatal::{EXIT_CODE_REMOVED, fatal_with};
 
 /// Marks the member as removed, and ends the process with the exit code that tells supervisors not to restart it.
 pub fn end(log_directory: &Path) -> ! {

@@ -14,8 +14,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crossbeam::channel::{Receiver, RecvTimeoutError};
+use kontiki_client::clock::Clock;
 use kontiki_engine::base::limits::{DISK_REQUESTS_MAX, PAGE_SIZE_BYTES};
 use kontiki_engine::frame::PageBuffer;
+use kontiki_runtime::io::background::{NotTaken, RequestThread};
+use kontiki_runtime::io::mailbox;
+use kontiki_runtime::io::mmap::read_ahead;
+use kontiki_runtime::io::random::random_u64;
 use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, fstatvfs};
 use rustix::param::page_size;
 use rustix::process::geteuid;
@@ -27,11 +32,6 @@ use super::marks::Mark;
 use super::pace;
 use super::private;
 use super::recycled::Recycled;
-use kontiki_client::clock::Clock;
-use kontiki_runtime::io::background::{NotTaken, RequestThread};
-use kontiki_runtime::io::mailbox;
-use kontiki_runtime::io::mmap::read_ahead;
-use kontiki_runtime::io::random::random_u64;
 
 /// Pause between two attempts to make or write a segment on a full disk.
 pub(super) const SPACE_RETRY: Duration = Duration::from_secs(1);

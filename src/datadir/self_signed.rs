@@ -3,16 +3,16 @@
 use std::path::Path;
 use std::time::Duration;
 
-use rcgen::{CertificateParams, DnType, KeyPair};
-
-use crate::directory::replace_file;
-use crate::private;
 use kontiki_client::clock;
 use kontiki_client::tls::TlsError;
 use kontiki_client::tls::certificate::Certificate;
 use kontiki_client::tls::expiry::Expiry;
 use kontiki_client::tls::files::{certificates, file_error};
 use kontiki_runtime::tls::SelfSigned;
+use rcgen::{CertificateParams, DnType, KeyPair};
+
+use crate::directory::replace_file;
+use crate::private;
 
 const DAY: Duration = Duration::from_hours(24);
 

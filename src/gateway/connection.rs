@@ -10,6 +10,9 @@ use std::task::Context;
 use std::time::Duration;
 
 use futures_lite::future::or;
+use kontiki_client::now;
+use kontiki_runtime::io::executor::{Queue, sleep, spawn_local, timeout, yield_if_needed};
+use kontiki_runtime::io::net::{Accepted, Listener, TcpStream};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use socket2::TcpKeepalive;
 
@@ -18,9 +21,6 @@ use super::limits::{
     FRESH_AGE_MAX, HANG_UP_INTERVAL, KEEP_ALIVE_INTERVAL, LINGER_TIME_MAX, LOG_INTERVAL,
 };
 use super::shared::{Entry, Gateway, Upstream};
-use kontiki_client::now;
-use kontiki_runtime::io::executor::{Queue, sleep, spawn_local, timeout, yield_if_needed};
-use kontiki_runtime::io::net::{Accepted, Listener, TcpStream};
 
 /// Accepts clients. Never returns.
 pub(super) async fn serve(listener: Listener, gateway: Rc<Gateway>) {

@@ -7,10 +7,10 @@ use std::io;
 use std::net::Shutdown;
 use std::task::{Context, Poll, ready};
 
+use kontiki_runtime::io::net::TcpStream;
 use rustix::net::{SendFlags, send};
 
 use super::limits::READS_PER_TURN_MAX;
-use kontiki_runtime::io::net::TcpStream;
 
 pub(super) struct Copier<'a> {
     /// `None` once the client sends no more, or the member takes no more.

@@ -6,12 +6,12 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::rc::Rc;
 
 use kontiki_engine::base::url::Url;
+use kontiki_runtime::io::dns::resolve;
+use kontiki_runtime::io::executor::{Queue, Task, sleep, spawn_local};
 
 use super::limits::{ADDRESSES_MAX, REFRESH_INTERVAL, SLOW_INTERVAL};
 use super::roster::{Origin, State};
 use super::shared::Gateway;
-use kontiki_runtime::io::dns::resolve;
-use kontiki_runtime::io::executor::{Queue, Task, sleep, spawn_local};
 
 type Addresses = Rc<RefCell<Vec<SocketAddr>>>;
 

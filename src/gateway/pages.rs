@@ -1,9 +1,10 @@
 //! Content of `/health` and `/metrics` of the gateway itself.
 
+use kontiki_runtime::status_port::{Family, Status, single};
+
 use super::roster::Member;
 use super::shared::{Gateway, Upstream};
 use super::supervisor::outage;
-use kontiki_runtime::status_port::{Family, Status, single};
 
 impl Status for Gateway {
     const PREFIX: &'static str = "kontiki_gateway_";

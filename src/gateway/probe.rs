@@ -11,15 +11,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
+use kontiki_client::{ClientError, NEVER, now};
 use kontiki_engine::base::Instant;
 use kontiki_engine::base::url::Url;
+use kontiki_runtime::io::mailbox::Sender;
 
 use super::Settings;
 use super::limits::{REFRESH_INTERVAL, SLOW_INTERVAL};
 use super::roster::Response;
 use super::session::{Session, Target, is_absent, is_overload, is_timeout};
-use kontiki_client::{ClientError, NEVER, now};
-use kontiki_runtime::io::mailbox::Sender;
 
 /// Ids and client URLs of a cluster's voters.
 pub(super) type Advertised = Vec<(u64, Url)>;

@@ -9,6 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use kontiki_client::tls::ClientFiles;
+use kontiki_client::{Channel, ChannelSettings, ClientError, Request, identity, now};
 use kontiki_engine::base::Instant;
 use kontiki_engine::base::url::Url;
 use kontiki_etcd::api::method::Method;
@@ -23,8 +25,6 @@ use super::greeting::{Greeting, knock};
 use super::limits::{PROBE_TIME, REFRESH_INTERVAL, RESPONSE_BYTES_MAX};
 use super::probe::Advertised;
 use super::roster::{Response, UNIDENTIFIED};
-use kontiki_client::tls::ClientFiles;
-use kontiki_client::{Channel, ChannelSettings, ClientError, Request, identity, now};
 
 /// Asks a migrating member about itself, and not about its source.
 const LOCAL: (&str, &str) = ("kontiki-local", "true");

@@ -6,16 +6,16 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use kontiki_client::now;
 use kontiki_engine::base::Instant;
+use kontiki_runtime::io::doorbell::Doorbell;
+use kontiki_runtime::io::random::random_u64;
 use slab::Slab;
 
 use super::Settings;
 use super::limits::BUFFER_BYTES;
 use super::probe::{Advertised, Prober};
 use super::roster::{Activity, Roster, State};
-use kontiki_client::now;
-use kontiki_runtime::io::doorbell::Doorbell;
-use kontiki_runtime::io::random::random_u64;
 
 pub(super) struct Gateway {
     pub(super) settings: Arc<Settings>,

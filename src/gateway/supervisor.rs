@@ -2,7 +2,11 @@
 
 use std::rc::Rc;
 
+use kontiki_client::now;
 use kontiki_engine::base::Instant;
+use kontiki_runtime::io::executor::{timeout, yield_to_io};
+use kontiki_runtime::io::fatal::fatal;
+use kontiki_runtime::io::mailbox::{Sender, mailbox};
 
 use super::directory::Directory;
 use super::limits::{LOG_INTERVAL, PROBE_TIME, REPORTS_MAX};
@@ -10,10 +14,6 @@ use super::probe::{Prober, Report};
 use super::roster::{Member, Origin, State, UNIDENTIFIED};
 use super::session::{is_overload, is_timeout};
 use super::shared::{Gateway, Upstream};
-use kontiki_client::now;
-use kontiki_runtime::io::executor::{timeout, yield_to_io};
-use kontiki_runtime::io::fatal::fatal;
-use kontiki_runtime::io::mailbox::{Sender, mailbox};
 
 /// Never returns.
 pub(super) async fn run(gateway: Rc<Gateway>) {

@@ -14,8 +14,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use file::LogFile;
 use kontiki_engine::base::limits::{LOG_LINES_QUEUED_MAX, LOG_VALUE_BYTES_MAX};
+use kontiki_runtime::io::fatal::FATAL_TARGET;
 use signal_hook::consts::{SIGHUP, SIGUSR1, SIGUSR2};
 use signal_hook::iterator::Signals;
 use tracing::field::{Field, Visit};
@@ -28,7 +28,7 @@ use tracing_subscriber::layer::{Context, SubscriberExt as _};
 use tracing_subscriber::registry::LookupSpan;
 
 use crate::config::{LogFormat, LogLevel, LogOutput, LogSettings, Notice};
-use kontiki_runtime::io::fatal::FATAL_TARGET;
+use file::LogFile;
 
 /// Longest wait for the queued lines at an exit.
 const FINISH_TIME_MAX: Duration = Duration::from_millis(1_500);

@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use crossbeam::channel::{Receiver, bounded};
 use jiff::Timestamp;
-
-use super::file::LogFile;
-use crate::config::{LogOutput, LogSettings};
 use kontiki_client::clock;
 use kontiki_client::permission;
 use kontiki_runtime::io::background::spawn_background;
 use kontiki_serve::observe::audit::{AuditEntry, AuditLog};
+
+use super::file::LogFile;
+use crate::config::{LogOutput, LogSettings};
 
 /// Size above which a batch is written.
 const BATCH_BYTES: usize = 64 << 10;

@@ -13,9 +13,9 @@ use flate2::write::GzEncoder;
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
 use jiff::{SignedDuration, Timestamp};
+use kontiki_datadir::directory::leads_to;
 
 use crate::config::LogRotation;
-use kontiki_datadir::directory::leads_to;
 
 const TIME_FORMAT: &str = "%Y-%m-%dT%H-%M-%S%.3f";
 

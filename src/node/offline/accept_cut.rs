@@ -6,16 +6,16 @@
 
 use std::fmt::Write as _;
 
+use kontiki_datadir::cut::{cut_log, record_cut, set_checkpoints_aside};
+use kontiki_datadir::directory::DirectoryError;
+use kontiki_datadir::held::HeldFile;
+use kontiki_datadir::{known, unreadable};
 use kontiki_engine::base::Term;
 use kontiki_engine::base::limits::RECOVERY_CUTS_MAX;
 use kontiki_engine::raft::Position;
 
 use super::member::{Loss, Member, OfflineError};
 use crate::config::Config;
-use kontiki_datadir::cut::{cut_log, record_cut, set_checkpoints_aside};
-use kontiki_datadir::directory::DirectoryError;
-use kontiki_datadir::held::HeldFile;
-use kontiki_datadir::{known, unreadable};
 
 /// Error of the command.
 #[derive(Debug, thiserror::Error)]

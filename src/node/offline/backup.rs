@@ -6,6 +6,9 @@ use std::num::NonZeroU64;
 use std::ops::ControlFlow;
 use std::path::Path;
 
+use kontiki_datadir::checkpoint::{PacedFile, ScratchFile};
+use kontiki_datadir::partial::require_whole;
+use kontiki_datadir::private;
 use kontiki_engine::base::ShardId;
 use kontiki_engine::base::limits::SLICE_STEPS_MAX;
 use kontiki_engine::checkpoint::{Origin, Row, TABLE_AUTH, Writer};
@@ -20,9 +23,6 @@ use kontiki_etcd::backup::export::Archive;
 use super::member::{Member, OfflineError};
 use super::{Manifest, SavedShard};
 use crate::config::Config;
-use kontiki_datadir::checkpoint::{PacedFile, ScratchFile};
-use kontiki_datadir::partial::require_whole;
-use kontiki_datadir::private;
 
 /// Size of one write of a snapshot.
 const WRITE_BYTES: usize = 1 << 20;

@@ -12,18 +12,18 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
-use kontiki_engine::base::limits::SHARDS_MAX;
-use kontiki_engine::checkpoint::CheckpointId;
-
-use super::member::{Member, OfflineError};
-use super::restore::{FirstState, NewMember, RestoreError};
-use crate::config::{Config, Founding};
 use kontiki_datadir::directory::{
     DataDirectory, DirectoryError, exists, explain, remove_directory, rename_durably,
 };
 use kontiki_datadir::identity::{self, IdentityError};
 use kontiki_datadir::marks::Mark;
 use kontiki_datadir::partial::require_whole;
+use kontiki_engine::base::limits::SHARDS_MAX;
+use kontiki_engine::checkpoint::CheckpointId;
+
+use super::member::{Member, OfflineError};
+use super::restore::{FirstState, NewMember, RestoreError};
+use crate::config::{Config, Founding};
 
 /// Directory of a new cluster that is decided and not in place yet.
 pub(super) const DECIDED: &str = "new-cluster";

@@ -10,16 +10,6 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-use kontiki_engine::base::ShardId;
-use kontiki_engine::shard::Prefixes;
-use kontiki_etcd::migration::snap::Configuration;
-use kontiki_etcd::migration::v2::V2Tree;
-use kontiki_etcd::migration::wal::{self, FileName, Log, Reader, WalError};
-use kontiki_etcd::migration::{Database, MigrationError};
-use rustix::fs::FlockOperation;
-
-use super::restore::{NewMember, RestoreError};
-use crate::config::{Config, Founding};
 use kontiki_client::permission;
 use kontiki_datadir::checkpoint::PacedFile;
 use kontiki_datadir::directory::{
@@ -27,7 +17,17 @@ use kontiki_datadir::directory::{
 };
 use kontiki_datadir::imported::{self, ETCD_DATABASE, ETCD_FILES, ETCD_WAL, EtcdData};
 use kontiki_datadir::marks::Mark;
+use kontiki_engine::base::ShardId;
+use kontiki_engine::shard::Prefixes;
+use kontiki_etcd::migration::snap::Configuration;
+use kontiki_etcd::migration::v2::V2Tree;
+use kontiki_etcd::migration::wal::{self, FileName, Log, Reader, WalError};
+use kontiki_etcd::migration::{Database, MigrationError};
 use kontiki_runtime::io::heap;
+use rustix::fs::FlockOperation;
+
+use super::restore::{NewMember, RestoreError};
+use crate::config::{Config, Founding};
 
 /// etcd's data was not imported. Its files are unchanged.
 #[derive(Debug, thiserror::Error)]

@@ -2,11 +2,11 @@
 
 use std::fmt::Write as _;
 
+use kontiki_datadir::unreadable;
 use serde::{Deserialize, Serialize};
 
 use super::member::{Found, Member, OfflineError};
 use crate::config::Config;
-use kontiki_datadir::unreadable;
 
 /// Findings about the data of a member. The fields are those of `--write-out json`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,9 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use kontiki_engine::keyspace::auth::{AuthTable, Change, ROOT};
-
 use kontiki_datadir::directory::{DirectoryError, failed, replace_file};
+use kontiki_engine::keyspace::auth::{AuthTable, Change, ROOT};
 use kontiki_runtime::io::random::random_u128;
 
 /// File in a salvaged data directory with the new password of root. No member reads it.

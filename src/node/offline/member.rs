@@ -4,6 +4,14 @@ use std::io;
 use std::path::PathBuf;
 use std::rc::Rc;
 
+use kontiki_datadir::checkpoint::{Loaded, Unusable, load_newest};
+use kontiki_datadir::directory::{DataDirectory, DirectoryError, check_readable, exists};
+use kontiki_datadir::held::HeldFile;
+use kontiki_datadir::identity::{self, Identity, IdentityError};
+use kontiki_datadir::known::{self, KnownError};
+use kontiki_datadir::partial::PartialCopy;
+use kontiki_datadir::restored;
+use kontiki_datadir::survey::{SurveyError, log_files, read_log, read_segments};
 use kontiki_engine::base::limits::{SEGMENT_SIZE_BYTES, SLICE_STEPS_MAX};
 use kontiki_engine::base::{HardState, Index, ShardId};
 use kontiki_engine::checkpoint::Restored;
@@ -14,17 +22,9 @@ use kontiki_engine::shard::held::Held;
 use kontiki_engine::shard::replay::{Replayed, Replayer};
 use kontiki_engine::shard::restart::{self, Cause, Failure, Restart, Step};
 use kontiki_engine::wal::{Damage, Geometry, LogIdentity, Outcome, Recovered, UnreadablePages};
+use kontiki_replica::driver::recovery::describe_loss;
 
 use crate::config::Config;
-use kontiki_datadir::checkpoint::{Loaded, Unusable, load_newest};
-use kontiki_datadir::directory::{DataDirectory, DirectoryError, check_readable, exists};
-use kontiki_datadir::held::HeldFile;
-use kontiki_datadir::identity::{self, Identity, IdentityError};
-use kontiki_datadir::known::{self, KnownError};
-use kontiki_datadir::partial::PartialCopy;
-use kontiki_datadir::restored;
-use kontiki_datadir::survey::{SurveyError, log_files, read_log, read_segments};
-use kontiki_replica::driver::recovery::describe_loss;
 
 /// The data of a member cannot be read.
 #[derive(Debug, thiserror::Error)]

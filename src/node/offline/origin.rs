@@ -1,16 +1,16 @@
 //! Creation of a member's identity, with the small files that must exist before it.
 
+use kontiki_datadir::directory::{DataDirectory, DirectoryError, failed};
+use kontiki_datadir::held::HeldFile;
+use kontiki_datadir::identity::{self, FirstMember, Identity};
+use kontiki_datadir::known;
+use kontiki_datadir::marks::Mark;
 use kontiki_engine::base::{ClusterId, Incarnation, MemberId};
 use kontiki_engine::shard::Prefixes;
 use kontiki_engine::shard::event::KnownMembers;
 use kontiki_engine::shard::held::Held;
 
 use crate::config::{self, Founding, texts};
-use kontiki_datadir::directory::{DataDirectory, DirectoryError, failed};
-use kontiki_datadir::held::HeldFile;
-use kontiki_datadir::identity::{self, FirstMember, Identity};
-use kontiki_datadir::known;
-use kontiki_datadir::marks::Mark;
 
 /// Part of a new member's identity that the cluster decides.
 pub(crate) struct Origin {

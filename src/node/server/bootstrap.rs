@@ -5,9 +5,16 @@
 
 use std::path::Path;
 
+use kontiki_datadir::directory::{DataDirectory, exists, files_in};
+use kontiki_datadir::identity::{self, FirstMember, Identity};
+use kontiki_datadir::marks::Mark;
+use kontiki_datadir::restored;
+use kontiki_datadir::survey::segment_files;
 use kontiki_engine::base::ShardId;
 use kontiki_engine::shard::Prefixes;
 use kontiki_engine::shard::event::Member;
+use kontiki_replica::transport::join::ListedMember;
+use kontiki_runtime::tls::Tls;
 
 use super::discovery::discover;
 use super::join::{Place, cluster_of_others, find_place};
@@ -16,13 +23,6 @@ use super::{JoinFailure, ServerError};
 use crate::config::{ClusterState, Config, texts};
 use crate::offline::origin::Origin;
 use crate::offline::{ImportError, POINT_DIRECTORY};
-use kontiki_datadir::directory::{DataDirectory, exists, files_in};
-use kontiki_datadir::identity::{self, FirstMember, Identity};
-use kontiki_datadir::marks::Mark;
-use kontiki_datadir::restored;
-use kontiki_datadir::survey::segment_files;
-use kontiki_replica::transport::join::ListedMember;
-use kontiki_runtime::tls::Tls;
 
 /// Loads the identity of a data directory, or creates one in an empty directory. Returns it with the members that a
 /// member which joins gets its first entries from.

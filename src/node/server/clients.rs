@@ -5,15 +5,15 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use kontiki_engine::base::CoreId;
-
-use super::ClientListener;
-use super::tls::Handshakes;
 use kontiki_runtime::io::client_stream::{ClientStream, Duplex};
 use kontiki_runtime::io::executor::{Queue, spawn_for_clients, spawn_local};
 use kontiki_runtime::io::mailbox::{Receiver, Sender};
 use kontiki_runtime::io::net::Accepted;
 use kontiki_runtime::tls::{Tls, common_name};
 use kontiki_serve::rpc::{self, Client, Edge, Moving};
+
+use super::ClientListener;
+use super::tls::Handshakes;
 
 /// Connections on their way to one core. Further ones stay where they are.
 pub(super) const ARRIVALS_MAX: usize = 1_024;

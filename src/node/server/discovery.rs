@@ -8,6 +8,10 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use kontiki_client::clock::pause;
+use kontiki_client::dial::dns::{is_refusal, look_up_srv};
+use kontiki_client::tls::access::ClientAccess;
+use kontiki_client::{CallError, Client, ClientError, Retry};
 use kontiki_engine::base::limits::RAFT_MEMBERS_MAX;
 use kontiki_etcd::api::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kontiki_etcd::api::pb::etcdserverpb::{PutRequest, RangeRequest};
@@ -16,10 +20,6 @@ use kontiki_etcd::api::status::Code;
 use super::peer_urls::is_among;
 use crate::config::texts;
 use crate::config::{self, Config, ConfigError, Discovery, Founding, Url};
-use kontiki_client::clock::pause;
-use kontiki_client::dial::dns::{is_refusal, look_up_srv};
-use kontiki_client::tls::access::ClientAccess;
-use kontiki_client::{CallError, Client, ClientError, Retry};
 
 /// Pause between two looks at the registered members.
 const LOOK_PAUSE: Duration = Duration::from_millis(250);

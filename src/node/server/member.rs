@@ -7,17 +7,11 @@ use std::time::Duration;
 
 use futures_lite::FutureExt;
 use futures_util::future::{join_all, try_join_all};
-use kontiki_engine::base::limits::{CONNECTION_DRAIN_SECONDS_MAX, HAND_OVER_SECONDS_MAX};
-use kontiki_engine::shard::event::{self, Identity};
-
-use super::ClientListener;
-use super::clients::{Arrival, Clients};
-use super::shards::{self, Line, OpenShard, Requests};
-use super::tls::Handshakes;
-use super::upkeep::RootShardTask;
 use kontiki_client::clock::Clock;
 use kontiki_datadir::identity::FirstMember;
 use kontiki_datadir::log::WriteMode;
+use kontiki_engine::base::limits::{CONNECTION_DRAIN_SECONDS_MAX, HAND_OVER_SECONDS_MAX};
+use kontiki_engine::shard::event::{self, Identity};
 use kontiki_replica::driver::core::Mail;
 use kontiki_replica::driver::router::Router;
 use kontiki_runtime::io::core_clock::CoreClock;
@@ -29,6 +23,12 @@ use kontiki_runtime::io::stats::CoreStats;
 use kontiki_runtime::io::systemd::Systemd;
 use kontiki_runtime::tls::Tls;
 use kontiki_serve::rpc::{self, Edge, EdgeConfig};
+
+use super::ClientListener;
+use super::clients::{Arrival, Clients};
+use super::shards::{self, Line, OpenShard, Requests};
+use super::tls::Handshakes;
+use super::upkeep::RootShardTask;
 
 /// Time between two checks of the progress of a start or a shutdown.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);

@@ -28,18 +28,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_engine::base::limits::MAILBOX_BATCHES_MAX;
-use kontiki_engine::base::url::socket_file;
-use kontiki_engine::base::{ClusterId, MemberId, ShardId};
-use kontiki_engine::shard::Prefixes;
-use kontiki_etcd::api::jwt::KeyError;
-use socket2::TcpKeepalive;
-
-use self::clients::ARRIVALS_MAX;
-use self::member::{Countdown, Part, Shared, StoppedEarly, core_main};
-use crate::config::{Config, ConfigError, ListenUrl};
-use crate::logging::audit::{AuditError, AuditThread};
-use crate::offline::{force, import};
 use kontiki_client::clock::Clock;
 use kontiki_client::tls::{TlsError, is_valid_server_name};
 use kontiki_datadir::device::DeviceReport;
@@ -50,6 +38,11 @@ use kontiki_datadir::log::WriteMode;
 use kontiki_datadir::marks::Mark;
 use kontiki_datadir::presence::Presence;
 use kontiki_datadir::removed;
+use kontiki_engine::base::limits::MAILBOX_BATCHES_MAX;
+use kontiki_engine::base::url::socket_file;
+use kontiki_engine::base::{ClusterId, MemberId, ShardId};
+use kontiki_engine::shard::Prefixes;
+use kontiki_etcd::api::jwt::KeyError;
 use kontiki_replica::driver::core::Mail;
 use kontiki_runtime::io::backend::{self, Backend, RingRefused};
 use kontiki_runtime::io::mailbox::mailbox;
@@ -63,6 +56,13 @@ use kontiki_runtime::io::systemd::Systemd;
 use kontiki_runtime::io::{background, fatal, heap, mmap};
 use kontiki_runtime::tls::Tls;
 use kontiki_serve::rpc::{EdgeConfig, Metrics, Offer};
+use socket2::TcpKeepalive;
+
+use self::clients::ARRIVALS_MAX;
+use self::member::{Countdown, Part, Shared, StoppedEarly, core_main};
+use crate::config::{Config, ConfigError, ListenUrl};
+use crate::logging::audit::{AuditError, AuditThread};
+use crate::offline::{force, import};
 
 /// Version of the API that the members agree on.
 const CLUSTER_VERSION: (u32, u32) = (3, 7);

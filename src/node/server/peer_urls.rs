@@ -7,9 +7,10 @@ use std::io;
 use std::net::{IpAddr, UdpSocket};
 use std::time::Duration;
 
-use crate::config::{ConfigError, Founding, Url, Urls, flags, texts};
 use kontiki_client::dial::hosts::look_up;
 use kontiki_client::{Retry, now};
+
+use crate::config::{ConfigError, Founding, Url, Urls, flags, texts};
 
 /// Time for which failed lookups are retried, as in etcd. The name of a new pod resolves only after a while.
 const LOOKUP_TIME_MAX: Duration = Duration::from_secs(30);

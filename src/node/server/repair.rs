@@ -6,12 +6,12 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use kontiki_engine::base::ShardId;
-
-use super::ServerError;
 use kontiki_datadir::directory::{DataDirectory, DirectoryError, exists};
 use kontiki_datadir::identity::{self, Identity};
 use kontiki_datadir::marks::Mark;
+use kontiki_engine::base::ShardId;
+
+use super::ServerError;
 
 /// Content of [`Mark::LOG_PLACE`] for a log in the data directory.
 const INSIDE: &[u8] = b"inside\n";

@@ -9,22 +9,22 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kontiki_datadir::directory::{DataDirectory, DirectoryError};
+use kontiki_datadir::identity::Identity;
+use kontiki_datadir::marks::Mark;
 use kontiki_engine::base::MemberId;
 use kontiki_engine::keyspace::auth::{AuthError, Change, ROOT};
 use kontiki_engine::shard::event::{
     AuthQuery, AuthResponse, Caller, LocalRequest, Refusal, Response,
 };
+use kontiki_runtime::io::random::random_u128;
+use kontiki_serve::rpc::{hash_password, is_password};
 
 use super::ServerError;
 use super::member::Shared;
 use super::setting_file::{self, SettingFileError};
 use super::upkeep::{PAUSE_BUSY, PAUSE_SETTLED, PAUSE_WAITING, RootShard, RoundError, Warning};
 use crate::config::Config;
-use kontiki_datadir::directory::{DataDirectory, DirectoryError};
-use kontiki_datadir::identity::Identity;
-use kontiki_datadir::marks::Mark;
-use kontiki_runtime::io::random::random_u128;
-use kontiki_serve::rpc::{hash_password, is_password};
 
 const INITIAL_FLAG: &str = "initial-root-password-file";
 

@@ -6,10 +6,10 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
+use kontiki_client::permission;
 use kontiki_client::text::decode;
 
 use crate::config::REPLICAS_MAX;
-use kontiki_client::permission;
 
 /// Bytes that are read of a file. Every valid value is shorter.
 const FILE_BYTES_MAX: u64 = 256;

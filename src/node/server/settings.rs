@@ -4,6 +4,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kontiki_client::clock;
+use kontiki_client::permission;
+use kontiki_client::tls::TlsError;
+use kontiki_datadir::device::is_in_memory;
+use kontiki_datadir::identity::Identity;
 use kontiki_engine::base::FeatureLevel;
 use kontiki_engine::base::ShardId;
 use kontiki_engine::base::limits::{
@@ -18,18 +23,6 @@ use kontiki_engine::shard::event::{self, KnownMembers, Member};
 use kontiki_engine::shard::members::MembershipRules;
 use kontiki_engine::shard::{Settings, request_time_max};
 use kontiki_etcd::api::jwt::{Jwt, KeyError};
-
-use super::bootstrap::contact;
-use super::{CLUSTER_VERSION, ServerError};
-use crate::config::{
-    AllowList, Config, FilesInMemory, FixedMemory, JwtSettings, MemoryPlan, texts,
-};
-use crate::limits::CORE_DESCRIPTORS;
-use kontiki_client::clock;
-use kontiki_client::permission;
-use kontiki_client::tls::TlsError;
-use kontiki_datadir::device::is_in_memory;
-use kontiki_datadir::identity::Identity;
 use kontiki_replica::driver::demand::Demand;
 use kontiki_runtime::io::placement;
 use kontiki_runtime::io::spread::Loads;
@@ -41,6 +34,13 @@ use kontiki_serve::limits::{
 use kontiki_serve::rpc::{
     Allowed, AuditLog, Backups, EdgeConfig, Metrics, MigrationSource, SignedTokens,
 };
+
+use super::bootstrap::contact;
+use super::{CLUSTER_VERSION, ServerError};
+use crate::config::{
+    AllowList, Config, FilesInMemory, FixedMemory, JwtSettings, MemoryPlan, texts,
+};
+use crate::limits::CORE_DESCRIPTORS;
 
 /// Bounds the cores of `config` by the memory limit of the process, and returns the budget that they leave.
 pub fn plan_memory(config: &mut Config, limit_bytes: u64) -> MemoryPlan {

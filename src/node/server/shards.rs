@@ -4,20 +4,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_engine::base::ShardId;
-use kontiki_engine::base::limits::{
-    CHECKPOINT_RESPONSES_MAX, DISK_RESPONSES_MAX, LEADER_WAIT_SECONDS_MAX, MAILBOX_BATCHES_MAX,
-    PEER_HANDSHAKES_MAX, SEGMENT_SIZE_BYTES,
-};
-use kontiki_engine::shard::event::{ClientRequest, Member};
-use kontiki_engine::shard::{BulkLimits, Settings, Shard};
-use kontiki_engine::wal::{Geometry, LogIdentity};
-use tracing::{Instrument, Span};
-
-use super::member::{Failure, Shared};
-use super::peers::{self, PeerPort};
-use super::{ServerError, repair, settings};
-use crate::config::{Config, FilesInMemory};
 use kontiki_datadir::checkpoint::CheckpointThread;
 use kontiki_datadir::directory::DataDirectory;
 use kontiki_datadir::diverged;
@@ -26,6 +12,14 @@ use kontiki_datadir::identity::{self, Identity};
 use kontiki_datadir::known;
 use kontiki_datadir::log::LogWriter;
 use kontiki_datadir::segments::{DiskSettings, DiskThread};
+use kontiki_engine::base::ShardId;
+use kontiki_engine::base::limits::{
+    CHECKPOINT_RESPONSES_MAX, DISK_RESPONSES_MAX, LEADER_WAIT_SECONDS_MAX, MAILBOX_BATCHES_MAX,
+    PEER_HANDSHAKES_MAX, SEGMENT_SIZE_BYTES,
+};
+use kontiki_engine::shard::event::{ClientRequest, Member};
+use kontiki_engine::shard::{BulkLimits, Settings, Shard};
+use kontiki_engine::wal::{Geometry, LogIdentity};
 use kontiki_replica::driver::active::open_active;
 use kontiki_replica::driver::core::{Ending, ShardCore, Turns};
 use kontiki_replica::driver::recorder::Recorder;
@@ -37,6 +31,12 @@ use kontiki_runtime::io::heap;
 use kontiki_runtime::io::mailbox::{Receiver, Sender, mailbox};
 use kontiki_runtime::io::memory_budget;
 use kontiki_runtime::io::placement::Core;
+use tracing::{Instrument, Span};
+
+use super::member::{Failure, Shared};
+use super::peers::{self, PeerPort};
+use super::{ServerError, repair, settings};
+use crate::config::{Config, FilesInMemory};
 
 /// Time between two measurements of the heap during a recovery.
 const HEAP_POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -8,11 +8,6 @@ use std::sync::Arc;
 
 use futures_lite::future::{or, yield_now};
 use futures_rustls::TlsStream;
-
-use crate::limits::{
-    HANDSHAKE_CHECK_PAUSE, HANDSHAKE_CROWDED_TIME_MAX, HANDSHAKE_SOURCES_MIN, HANDSHAKE_TIME_MAX,
-    HANDSHAKES_MAX,
-};
 use kontiki_client::tls::TlsError;
 use kontiki_datadir::self_signed;
 use kontiki_runtime::io::client_stream::ClientStream;
@@ -20,6 +15,11 @@ use kontiki_runtime::io::executor::{note_heavy_work, sleep, timeout};
 use kontiki_runtime::io::net::Accepted;
 use kontiki_runtime::tls::{Tls, TlsSettings};
 use kontiki_serve::rpc::Edge;
+
+use crate::limits::{
+    HANDSHAKE_CHECK_PAUSE, HANDSHAKE_CROWDED_TIME_MAX, HANDSHAKE_SOURCES_MIN, HANDSHAKE_TIME_MAX,
+    HANDSHAKES_MAX,
+};
 
 /// Starts the TLS of a port. First writes its self-signed certificate, if the port has none that stays valid.
 pub(super) fn start(settings: &TlsSettings) -> Result<Arc<Tls>, TlsError> {

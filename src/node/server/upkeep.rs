@@ -10,10 +10,18 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kontiki_datadir::directory::{DataDirectory, DirectoryError};
+use kontiki_datadir::identity::Identity;
 use kontiki_engine::base::ShardId;
 use kontiki_engine::shard::event::{
     Caller, ClientRequest, LocalRequest, Refusal, Request, Response,
 };
+use kontiki_replica::driver::router::Router;
+use kontiki_runtime::io::backend::Backend;
+use kontiki_runtime::io::background::spawn_background;
+use kontiki_runtime::io::executor::{self, sleep};
+use kontiki_runtime::io::fatal::fatal;
+use kontiki_runtime::io::mailbox::{Receiver, Sender, mailbox};
 
 use super::member::Shared;
 use super::root_password::RootPassword;
@@ -21,14 +29,6 @@ use super::setting_file::SettingFileError;
 use super::stateful_set::Scaler;
 use super::{ServerError, system};
 use crate::config::Config;
-use kontiki_datadir::directory::{DataDirectory, DirectoryError};
-use kontiki_datadir::identity::Identity;
-use kontiki_replica::driver::router::Router;
-use kontiki_runtime::io::backend::Backend;
-use kontiki_runtime::io::background::spawn_background;
-use kontiki_runtime::io::executor::{self, sleep};
-use kontiki_runtime::io::fatal::fatal;
-use kontiki_runtime::io::mailbox::{Receiver, Sender, mailbox};
 
 /// Pause after a change, because the next one is often due.
 pub(super) const PAUSE_BUSY: Duration = Duration::from_millis(100);

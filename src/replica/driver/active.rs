@@ -2,10 +2,9 @@
 
 use std::path::PathBuf;
 
-use kontiki_engine::wal::{Commit, CommitNote, SegmentOpening, SegmentSequence};
-
 use kontiki_datadir::log::{LogJob, LogWriter, Parts};
 use kontiki_datadir::segments::{DiskResponse, DiskThread};
+use kontiki_engine::wal::{Commit, CommitNote, SegmentOpening, SegmentSequence};
 use kontiki_runtime::io::mailbox::Receiver;
 
 /// Bytes to write to the log.

@@ -15,6 +15,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use kontiki_client::clock::Clock;
+use kontiki_datadir::checkpoint::{CheckpointResponse, CheckpointThread};
+use kontiki_datadir::log::{LogDone, LogWriter};
+use kontiki_datadir::segments::{DiskResponse, DiskThread, PreparedSegment};
+use kontiki_datadir::{presence, removed};
 use kontiki_engine::base::limits::SEAL_IDLE;
 use kontiki_engine::base::{CoreId, Instant, ShardId};
 use kontiki_engine::keyspace::steps::Steps;
@@ -22,6 +27,14 @@ use kontiki_engine::shard::Shard;
 use kontiki_engine::shard::event::{Answer, ClientRequest, Effects, EndReason, Event};
 use kontiki_engine::shard::feed::Feed;
 use kontiki_engine::wal::{self, SegmentSequence};
+use kontiki_runtime::io::executor::{Queue, Sleep, poll_timer, run_first, sleep, yield_if_needed};
+use kontiki_runtime::io::fatal::fatal;
+use kontiki_runtime::io::heap;
+use kontiki_runtime::io::mailbox::{Receiver, Sender};
+use kontiki_runtime::io::random::random_u64;
+use kontiki_runtime::io::signals::Signal;
+use kontiki_runtime::io::stats::CoreStats;
+use kontiki_runtime::io::wake_flag::WakeFlag;
 
 use super::active::LogBytes;
 use super::checkpoint_reserve::CheckpointReserve;
@@ -37,19 +50,6 @@ use super::tick::Tick;
 use super::timing::Timing;
 use super::waits::Waits;
 use crate::limits::FEED_STEPS;
-use kontiki_client::clock::Clock;
-use kontiki_datadir::checkpoint::{CheckpointResponse, CheckpointThread};
-use kontiki_datadir::log::{LogDone, LogWriter};
-use kontiki_datadir::segments::{DiskResponse, DiskThread, PreparedSegment};
-use kontiki_datadir::{presence, removed};
-use kontiki_runtime::io::executor::{Queue, Sleep, poll_timer, run_first, sleep, yield_if_needed};
-use kontiki_runtime::io::fatal::fatal;
-use kontiki_runtime::io::heap;
-use kontiki_runtime::io::mailbox::{Receiver, Sender};
-use kontiki_runtime::io::random::random_u64;
-use kontiki_runtime::io::signals::Signal;
-use kontiki_runtime::io::stats::CoreStats;
-use kontiki_runtime::io::wake_flag::WakeFlag;
 
 /// Pause of background work during a commit. The log's thread shares the core's CPU, and may have no better priority.
 const COMMIT_PAUSE: Duration = Duration::from_micros(100);

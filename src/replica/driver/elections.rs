@@ -6,6 +6,7 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crossbeam::queue::ArrayQueue;
+use kontiki_client::clock::wall;
 use kontiki_engine::base::advice::WINDOW_MINUTES;
 use kontiki_engine::base::{Instant, MemberId, ShardId, Term};
 use kontiki_engine::raft::Body;
@@ -13,7 +14,6 @@ use kontiki_engine::shard::Shard;
 use kontiki_engine::shard::event::PeerMessage;
 
 use super::group::PeerEvent;
-use kontiki_client::clock::wall;
 
 /// Elections of all shards that are kept.
 pub const ELECTIONS_MAX: usize = 64;

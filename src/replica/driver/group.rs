@@ -10,24 +10,24 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use kontiki_client::clock::{Clock, pause};
+use kontiki_datadir::diverged;
+use kontiki_datadir::known;
+use kontiki_datadir::log::WriteMode;
+use kontiki_datadir::presence;
 use kontiki_engine::base::limits::PEER_EVENTS_PER_TURN_MAX;
 use kontiki_engine::base::{FeatureLevel, Incarnation, Instant, MemberId};
 use kontiki_engine::shard::Shard;
 use kontiki_engine::shard::event::{
     Admission, Effects, EndReason, Event, KnownMembers, LogRead, PeerMessage,
 };
-
-use super::announce::{self, Announcer};
-use super::log_reads::LogReads;
-use kontiki_client::clock::{Clock, pause};
-use kontiki_datadir::diverged;
-use kontiki_datadir::known;
-use kontiki_datadir::log::WriteMode;
-use kontiki_datadir::presence;
 use kontiki_runtime::io::background::spawn_background;
 use kontiki_runtime::io::executor::{Sleep, poll_timer, sleep};
 use kontiki_runtime::io::fatal::fatal;
 use kontiki_runtime::io::mailbox::{Receiver, Sender, mailbox};
+
+use super::announce::{self, Announcer};
+use super::log_reads::LogReads;
 
 /// Shortest time to the next deadline: a shard that cannot act on one that has passed must not keep the core.
 const DEADLINE_PAUSE: Duration = Duration::from_millis(1);

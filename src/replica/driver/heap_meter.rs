@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use kontiki_engine::base::Instant;
 use kontiki_engine::base::limits::{MEMORY_MEASURE_IDLE, MIB};
 use kontiki_engine::shard::{HeapEffects, HeapUsage};
-
 use kontiki_runtime::io::heap::{self, CacheBypass};
 
 /// Bytes that a core allocates or frees before it measures the memory early.

@@ -10,6 +10,14 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 
+use kontiki_client::clock::Clock;
+use kontiki_datadir::checkpoint::{Loaded, Unusable, load_newest};
+use kontiki_datadir::cut::{cut_log, record_cut, set_checkpoints_aside, was_ever_cut};
+use kontiki_datadir::directory::{DirectoryError, failed};
+use kontiki_datadir::held::HeldFile;
+use kontiki_datadir::read::sync_files;
+use kontiki_datadir::survey::{log_files, read_segments};
+use kontiki_datadir::{known, unreadable};
 use kontiki_engine::base::limits::{
     RECOVERY_BATCH_BYTES, RECOVERY_BATCH_PIECES_MAX, RECOVERY_BATCHES_MAX,
     RECOVERY_UNAPPLIED_BYTES_MAX, SLICE_STEPS_MAX,
@@ -24,21 +32,13 @@ use kontiki_engine::wal::{
     Appender, Damage, Geometry, LogIdentity, Outcome, Recovered, Recovery, Refusal, SegmentFile,
     SegmentSequence,
 };
-
-use super::heap_meter::HeapMeter;
-use kontiki_client::clock::Clock;
-use kontiki_datadir::checkpoint::{Loaded, Unusable, load_newest};
-use kontiki_datadir::cut::{cut_log, record_cut, set_checkpoints_aside, was_ever_cut};
-use kontiki_datadir::directory::{DirectoryError, failed};
-use kontiki_datadir::held::HeldFile;
-use kontiki_datadir::read::sync_files;
-use kontiki_datadir::survey::{log_files, read_segments};
-use kontiki_datadir::{known, unreadable};
 use kontiki_runtime::io::background::{run_background, spawn_background};
 use kontiki_runtime::io::executor::yield_to_io;
 use kontiki_runtime::io::heap::{self, Arena};
 use kontiki_runtime::io::mailbox::{Sender, mailbox};
 use kontiki_runtime::io::stats::CoreStats;
+
+use super::heap_meter::HeapMeter;
 
 /// Recovered log, with the state of its shard.
 pub struct RecoveredLog {

@@ -14,11 +14,11 @@ use kontiki_engine::base::limits::{
 };
 use kontiki_engine::base::{CoreId, ShardId};
 use kontiki_engine::shard::event::{Answer, ClientRequest, Ticket};
+use kontiki_runtime::io::doorbell::store_waker;
 use slab::Slab;
 
 use super::demand::Offer;
 use crate::limits::{EDGE_CONGESTED_REQUESTS, EDGE_FAIR_REQUESTS_MIN};
-use kontiki_runtime::io::doorbell::store_waker;
 
 pub use kontiki_runtime::io::doorbell::Doorbell;
 

@@ -8,16 +8,16 @@ use std::cell::{Cell, RefCell};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use kontiki_engine::base::Index;
-use kontiki_engine::base::limits::{SCRUB_INTERVAL, SCRUB_SEGMENT_PAUSE};
-use kontiki_engine::wal::{Geometry, LogIdentity, SealedDamage, SealedSegment, check_sealed};
-
-use super::router::Doorbell;
 use kontiki_datadir::checkpoint::damaged_checkpoint;
 use kontiki_datadir::read::read_segment;
 use kontiki_datadir::unreadable;
+use kontiki_engine::base::Index;
+use kontiki_engine::base::limits::{SCRUB_INTERVAL, SCRUB_SEGMENT_PAUSE};
+use kontiki_engine::wal::{Geometry, LogIdentity, SealedDamage, SealedSegment, check_sealed};
 use kontiki_runtime::io::background::run_background;
 use kontiki_runtime::io::executor::sleep;
+
+use super::router::Doorbell;
 
 /// Data that the shard's core and the scrub share.
 #[derive(Default)]

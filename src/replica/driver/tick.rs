@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use kontiki_engine::base::Instant;
 use kontiki_engine::base::limits::TICK_MILLIS;
-
 use kontiki_runtime::io::executor::{Sleep, poll_timer, sleep};
 
 /// Time by which a tick may come early or late. Its timer is late by it, so that a wake at the exact interval comes first.

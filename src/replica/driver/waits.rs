@@ -12,9 +12,8 @@ use kontiki_engine::shard::Shard;
 use kontiki_engine::shard::activity::{Job, Kind};
 use kontiki_engine::shard::event::{Event, PeerMessage};
 use kontiki_engine::wal::SegmentSequence;
-use kontiki_stalls::{Cause, Id, Leadership, Stall};
-
 use kontiki_runtime::io::stalls::{self, Report, STALL_MIN};
+use kontiki_stalls::{Cause, Id, Leadership, Stall};
 
 /// Shortest wait for a single peer that is reported. A spare follower gets its entries later on purpose.
 const PEER_WAIT_MIN: Duration = Duration::from_millis(10);

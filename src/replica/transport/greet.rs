@@ -12,15 +12,15 @@ use kontiki_engine::base::limits::{PEER_HANDSHAKES_MAX, PEER_RECEIVE_BUFFER_BYTE
 use kontiki_engine::base::{MemberId, Term};
 use kontiki_engine::raft::{Body, Message};
 use kontiki_engine::shard::event::PeerMessage;
+use kontiki_runtime::io::executor::{Elapsed, Queue, sleep, spawn_local, timeout};
+use kontiki_runtime::io::mailbox;
+use kontiki_runtime::io::net::{Accepted, Listener};
 
 use super::hello::{HELLO_BYTES, Hello, HelloError, Path, Refusal, Reply};
 use super::join::{self, ClusterView};
 use super::link::{Link, LinkError, LinkTerms};
 use super::peer_socket::{MovingSocket, PeerSocket, Receiver, Sender};
 use super::{Shared, TransportEvent};
-use kontiki_runtime::io::executor::{Elapsed, Queue, sleep, spawn_local, timeout};
-use kontiki_runtime::io::mailbox;
-use kontiki_runtime::io::net::{Accepted, Listener};
 
 /// Error of a greeting.
 #[derive(Debug, thiserror::Error)]

@@ -8,9 +8,10 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
+use kontiki_runtime::io::doorbell::store_waker;
+
 use super::TransportEvent;
 use super::hello::Path;
-use kontiki_runtime::io::doorbell::store_waker;
 
 /// Events for the shard.
 #[derive(Default)]

@@ -27,13 +27,13 @@ use kontiki_engine::base::url::{Url, UrlFault};
 use kontiki_engine::base::{ClusterId, MemberId};
 use kontiki_engine::frame::fields::u32_at;
 use kontiki_engine::shard::event::{Admission, Member};
-use serde::{Deserialize, Serialize};
-
-use super::peer_socket::{self, PeerSocket, Sender};
 use kontiki_runtime::io::dns::resolve;
 use kontiki_runtime::io::executor::{Elapsed, Queue, spawn_local, timeout};
 use kontiki_runtime::io::net::{Accepted, Listener};
 use kontiki_runtime::tls::Tls;
+use serde::{Deserialize, Serialize};
+
+use super::peer_socket::{self, PeerSocket, Sender};
 
 /// Size of the question, and of the answer's part before the object.
 const HEAD_BYTES: usize = 16;

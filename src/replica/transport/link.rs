@@ -13,6 +13,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kontiki_client::clock::Clock;
 use kontiki_engine::base::limits::{
     PEER_FLUSH_BYTES_MAX, PEER_FRAME_GROWTH_BYTES_MIN, PEER_PROMPT_QUEUED_BYTES_MAX,
     PEER_RECEIVE_BUFFER_BYTES, PEER_UNKNOWN_FRAME_BYTES_MAX, PEER_UNSENT_BYTES_MAX,
@@ -21,6 +22,7 @@ use kontiki_engine::base::{FeatureLevel, HistoryId, Incarnation, Instant, Member
 use kontiki_engine::frame::records::is_dense;
 use kontiki_engine::frame::{FRAME_HEADER_BYTES, Frame, FrameError, FrameHeader};
 use kontiki_engine::shard::peer_queue::{PeerQueue, is_renewal};
+use kontiki_runtime::io::executor::{Queue, spawn_local, timeout, yield_if_needed};
 
 use super::hello::{Hello, Own, Path};
 use super::inbox::{Credit, Inbox};
@@ -29,8 +31,6 @@ use super::outgoing::Unsent;
 use super::peer_socket::{Offload, Receiver, Sender};
 use super::wire::{self, WireError};
 use super::{TransportConfig, TransportEvent};
-use kontiki_client::clock::Clock;
-use kontiki_runtime::io::executor::{Queue, spawn_local, timeout, yield_if_needed};
 
 /// Smallest batch that a background thread sends. For a smaller one, two wakes cost the core more than the send.
 const OFFLOAD_BYTES_MIN: usize = 128 << 10;

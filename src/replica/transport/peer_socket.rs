@@ -13,15 +13,15 @@ use std::task::{Context, Poll, Waker};
 
 use futures_rustls::TlsStream;
 use kontiki_engine::base::url::Url;
-use socket2::Socket;
-
-use super::outgoing::Unsent;
-use super::peer_tls::{Gathering, Records};
 use kontiki_runtime::io::background::OwnCpu;
 use kontiki_runtime::io::net::{Accepted, TcpStream};
 use kontiki_runtime::io::pool::Pool;
 use kontiki_runtime::io::{mailbox, retransmission};
 use kontiki_runtime::tls::Tls;
+use socket2::Socket;
+
+use super::outgoing::Unsent;
+use super::peer_tls::{Gathering, Records};
 
 /// Least room for one read.
 const READ_BYTES_MIN: usize = 4 << 10;

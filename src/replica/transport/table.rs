@@ -21,13 +21,13 @@ use kontiki_engine::base::{MemberId, ShardId};
 use kontiki_engine::raft::{Body, PeerIncarnations};
 use kontiki_engine::shard::event::{Admission, Greeting, PeerMessage};
 use kontiki_engine::shard::peer_queue::{PeerQueue, path_of};
+use kontiki_runtime::io::executor::Task;
+use kontiki_runtime::io::meters::{METERS, PeerMeters};
 
 use super::hello::{Path, Refusal};
 use super::inbox::Inbox;
 use super::link::{Link, LinkShares, LinkTerms, LongFrame};
 use super::{TransportEvent, TransportStats};
-use kontiki_runtime::io::executor::Task;
-use kontiki_runtime::io::meters::{METERS, PeerMeters};
 
 /// State of all peers. Never borrowed across a wait or while a task is started.
 #[derive(Default)]

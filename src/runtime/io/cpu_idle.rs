@@ -9,10 +9,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use crossbeam::channel::{Sender, bounded};
+use kontiki_client::clock::{Clock, pause};
 use kontiki_engine::base::Instant;
 
 use super::background::spawn_background;
-use kontiki_client::clock::{Clock, pause};
 
 /// Time of one measurement. The kernel counts in steps of 10 ms.
 const SPAN: Duration = Duration::from_millis(100);

@@ -4,10 +4,10 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use kontiki_client::dial::dns::look_up_addresses;
+use kontiki_client::dial::hosts;
 use kontiki_client::dial::resolv_conf::ResolvConf;
 
 use super::background::run_background;
-use kontiki_client::dial::hosts;
 
 /// Returns the addresses of `host`, in the resolver's order. A background thread resolves the name anew each time.
 ///

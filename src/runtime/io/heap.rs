@@ -12,13 +12,13 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use kontiki_client::clock::Clock;
 use kontiki_engine::base::Instant;
 use kontiki_engine::base::limits::{KIB, MIB, PAGE_SIZE_BYTES, STAGING_CHUNK_BYTES};
 use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
 use tikv_jemalloc_ctl::{Access, AsName, stats, thread};
 
 use super::background::spawn_background;
-use kontiki_client::clock::Clock;
 
 /// Largest huge page that the limits below and the slack of the memory budget have room for.
 const HUGE_PAGE_BYTES_MAX: u64 = 2 * MIB;

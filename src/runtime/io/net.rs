@@ -12,6 +12,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_lite::io::{AsyncRead, AsyncWrite};
+use kontiki_client::clock::{Clock, pause};
 use kontiki_engine::base::limits::{ACCEPTS_PER_TURN_MAX, LISTEN_BACKLOG};
 use rustix::buffer::spare_capacity;
 use rustix::net::{RecvFlags, SendFlags, SocketFlags};
@@ -20,7 +21,6 @@ use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use super::executor;
 use super::reactor::{Direction, Watched};
 use crate::limits::EDGE_OVERLOAD_LOG_INTERVAL;
-use kontiki_client::clock::{Clock, pause};
 
 /// Pause before a core accepts again after the kernel had no descriptor or memory.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);

@@ -10,12 +10,12 @@ use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kontiki_client::clock::thread_cpu_time;
 use kontiki_engine::base::Instant;
 use kontiki_stalls::{Account, Cause, Stall, read_cpu_wait};
 
 use super::stalls::{self, Report, STALL_MIN};
 use super::stats::CoreStats;
-use kontiki_client::clock::thread_cpu_time;
 
 /// Sleeps of this length have no limit. All durations here are nanoseconds, because they are on the path of each wake.
 const LIMIT_MAX: u64 = 100_000_000;

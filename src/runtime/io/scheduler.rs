@@ -25,6 +25,7 @@ use std::time::Duration;
 use async_task::Runnable;
 use crossbeam::queue::SegQueue;
 use glommio::{Latency, LocalExecutorBuilder, Placement, Shares};
+use kontiki_client::clock::Clock;
 use kontiki_engine::base::Instant;
 use kontiki_engine::base::limits::SLICE_TIME_MAX;
 use rustix::event::{EventfdFlags, eventfd};
@@ -36,7 +37,6 @@ use super::reactor::{self, batch::Sending};
 use super::stalls;
 use super::stats::CoreStats;
 use crate::limits::BATCH_SOCKETS_MIN;
-use kontiki_client::clock::Clock;
 
 /// Interval of glommio's preemption timer.
 const NEVER: Duration = Duration::from_secs(1 << 30);

@@ -17,12 +17,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use kontiki_client::clock;
 use kontiki_engine::base::limits::KIB;
 use kontiki_engine::base::{CoreId, Instant};
 
 use crate::io::cpu_idle::CpuIdle;
 use crate::io::stats::CoreStats;
-use kontiki_client::clock;
 
 /// Shortest time over which loads are measured.
 const ROUND: Duration = Duration::from_millis(100);

@@ -16,12 +16,12 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
 
+use kontiki_client::clock::Clock;
 use kontiki_engine::base::Instant;
 use kontiki_engine::base::limits::CORE_FROZEN;
 use sd_notify::NotifyState;
 
 use super::stats::CoreStats;
-use kontiki_client::clock::Clock;
 
 /// Time that systemd is asked to grant a starting member beyond `TimeoutStartSec=`, from each message on.
 const START_EXTENSION: Duration = Duration::from_mins(1);

@@ -15,12 +15,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{JoinHandle, park_timeout};
 use std::time::Duration;
 
+use kontiki_client::clock::Clock;
 use kontiki_engine::base::limits::CORE_STUCK;
 use kontiki_stalls::read_cpu_wait;
 
 use super::fatal::fatal;
 use super::stats::CoreStats;
-use kontiki_client::clock::Clock;
 
 /// Pause between two looks.
 const LOOK: Duration = Duration::from_secs(2);

@@ -4,10 +4,10 @@ use std::io;
 use std::ops::DerefMut;
 
 use futures_lite::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use kontiki_client::tls::explain;
 use rustls::ConnectionCommon;
 
 use crate::io::pool::Pool;
-use kontiki_client::tls::explain;
 
 /// Size of one read. A hello takes one, and a chain of certificates a few.
 const READ_BYTES: usize = 4 << 10;

@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
 
+use kontiki_client::clock;
 use kontiki_client::tls::files::{client, trust};
 use kontiki_client::tls::identity::Identity;
 use kontiki_client::tls::trust::Trust;
 use kontiki_client::tls::verifier::Clients;
+use kontiki_client::tls::{TlsError, TlsVersion};
 use prometheus::IntGaugeVec;
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::aws_lc_rs::Ticketer;
@@ -15,8 +17,6 @@ use rustls::{ClientConfig, ServerConfig, version};
 
 use super::TlsSettings;
 use crate::io::meters::gauges;
-use kontiki_client::clock;
-use kontiki_client::tls::{TlsError, TlsVersion};
 
 static EXPIRY: LazyLock<IntGaugeVec> = LazyLock::new(|| {
     gauges(

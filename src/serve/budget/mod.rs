@@ -17,6 +17,9 @@ use std::time::Duration;
 
 use crossbeam::atomic::AtomicCell;
 use kontiki_engine::base::{CoreId, Instant};
+use kontiki_runtime::io::core_clock::Clock;
+use kontiki_runtime::io::memory_budget;
+use kontiki_runtime::io::spread::Loads;
 
 use self::fairness::{GROUPS, GroupMemory, Groups};
 use self::waiter::Line;
@@ -26,9 +29,6 @@ use crate::limits::{
     EDGE_READ_BUFFER_BYTES, EDGE_SPARE_FACTOR, EDGE_TICK_MS, EDGE_URGENT_BYTES,
     EDGE_WRITE_RESPONSES_FACTOR,
 };
-use kontiki_runtime::io::core_clock::Clock;
-use kontiki_runtime::io::memory_budget;
-use kontiki_runtime::io::spread::Loads;
 
 /// Share of the memory of clients. Each kind of use has its own, so that clients that read slowly leave room for all
 /// other calls.

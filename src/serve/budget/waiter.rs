@@ -8,10 +8,10 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use kontiki_engine::base::Instant;
+use kontiki_runtime::io::core_clock::Sleep;
 
 use super::{Budget, Held, Share};
 use crate::limits::{EDGE_LIGHT_BYTES_MAX, EDGE_MEMORY_RETRY};
-use kontiki_runtime::io::core_clock::Sleep;
 
 /// Wakers of waiting clients, by rank and then by arrival.
 #[derive(Default)]

@@ -10,11 +10,11 @@ use kontiki_engine::base::limits::LARGE_WRITE_BYTES;
 use kontiki_engine::shard::event::{
     Answer, Caller, ClientRequest, Header, Refusal, Request, Response,
 };
+use kontiki_replica::driver::router::Session;
 
 use super::edge::Edge;
 use crate::budget::fairness::Groups;
 use crate::observe::observer::Source;
-use kontiki_replica::driver::router::Session;
 
 /// Way to the shard for one question after the other.
 pub(crate) struct ShardClient {

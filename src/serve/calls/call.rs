@@ -11,6 +11,7 @@ use kontiki_engine::shard::event::{Caller, Request};
 use kontiki_engine::shard::renewal_stream::RenewalStream;
 use kontiki_etcd::api::maintenance::SnapshotRequest;
 use kontiki_etcd::api::method::{Method, Recipe, Shape};
+use kontiki_runtime::io::mailbox::Receiver;
 use kontiki_stalls::Stages;
 
 use super::backups::{Output, Running};
@@ -20,7 +21,6 @@ use crate::budget::stall::StallClock;
 use crate::budget::{Held, Share};
 use crate::limits::EDGE_CALL_BYTES;
 use crate::wire::grpc::{Assembler, Head, RequestFields, Token};
-use kontiki_runtime::io::mailbox::Receiver;
 
 /// Call from the head of its request to the end of its response.
 pub(super) struct Call<S = State> {

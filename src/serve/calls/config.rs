@@ -8,6 +8,10 @@ use kontiki_engine::base::limits::{
     REQUEST_SIZE_BYTES_DEFAULT, SHARDS_MAX, TXN_OPERATIONS_DEFAULT,
 };
 use kontiki_engine::shard::Prefixes;
+use kontiki_replica::driver::demand::Demand;
+use kontiki_replica::driver::leaders::Leaders;
+use kontiki_replica::driver::milestones::Milestones;
+use kontiki_runtime::io::spread::Loads;
 
 use super::backups::Backups;
 use super::callers::SignedTokens;
@@ -21,10 +25,6 @@ use crate::observe::audit::AuditLog;
 use crate::observe::busy::Samples;
 use crate::observe::console::Console;
 use crate::observe::metrics::Metrics;
-use kontiki_replica::driver::demand::Demand;
-use kontiki_replica::driver::leaders::Leaders;
-use kontiki_replica::driver::milestones::Milestones;
-use kontiki_runtime::io::spread::Loads;
 
 /// Names that HTTP/1.1 requests may carry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

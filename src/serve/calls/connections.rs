@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Context;
 
+use kontiki_runtime::io::doorbell::store_waker;
+
 use super::edge::Edge;
 use crate::budget::{Held, Share, Urgency};
 use crate::limits::{EDGE_CONNECTION_BYTES, EDGE_HTTP1_BYTES, EDGE_TLS_BYTES};
 use crate::observe::counters::count;
-use kontiki_runtime::io::doorbell::store_waker;
 
 /// Facts about a connection that its listener and its handshake have decided.
 #[derive(Clone, Debug, Default)]

@@ -20,6 +20,9 @@ use kontiki_engine::shard::event::{ClientRequest, Header, Identity, Refusal};
 use kontiki_etcd::api::form::FormLimits;
 use kontiki_etcd::api::method::{self, Method};
 use kontiki_etcd::api::status::{Code, Status};
+use kontiki_replica::driver::router::{Router, Session};
+use kontiki_runtime::io::core_clock::Clock;
+use kontiki_runtime::io::spread::Spread;
 use slab::Slab;
 
 use super::callers::CheckedTokens;
@@ -34,9 +37,6 @@ use crate::observe::counters::EdgeCounters;
 use crate::observe::notes::Notes;
 use crate::observe::observer::{Observer, Source};
 use crate::observe::partial_calls::PartialCalls;
-use kontiki_replica::driver::router::{Router, Session};
-use kontiki_runtime::io::core_clock::Clock;
-use kontiki_runtime::io::spread::Spread;
 
 /// The shared part of one core's client connections.
 pub struct Edge {

@@ -19,10 +19,10 @@ use kontiki_engine::shard::event::{
 };
 use kontiki_etcd::api::method::{Call, Method, Recipe};
 use kontiki_etcd::api::status::{Code, Status};
+use kontiki_runtime::io::meters::counters;
 use prometheus::IntCounter;
 
 use super::observer::{Action, Observed, Source, operations};
-use kontiki_runtime::io::meters::counters;
 
 /// Memory of the lines that wait for the thread.
 const QUEUE_BYTES_MAX: usize = 16 << 20;

@@ -4,22 +4,22 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use kontiki_engine::base::{MemberId, ShardId};
-use kontiki_engine::shard::event::{Identity, Member};
-use kontiki_engine::shard::figures::Figures;
-use kontiki_etcd::api::pb::etcdserverpb::ResponseHeader;
-use kontiki_etcd::api::{cluster, maintenance};
-use kontiki_stalls::{Id, SECONDS_MAX, Timeline};
-use serde_json::{Value, json};
-
-use super::metrics::Metrics;
 use kontiki_client::advice::conclusion::{Conclusion, Present};
 use kontiki_client::advice::failover::Failover;
 use kontiki_client::advice::findings::Facts;
 use kontiki_client::advice::histogram::Histogram;
 use kontiki_client::advice::timeouts::{Delays, SHARES};
 use kontiki_client::metrics::Metrics as Series;
+use kontiki_engine::base::{MemberId, ShardId};
+use kontiki_engine::shard::event::{Identity, Member};
+use kontiki_engine::shard::figures::Figures;
+use kontiki_etcd::api::pb::etcdserverpb::ResponseHeader;
+use kontiki_etcd::api::{cluster, maintenance};
 use kontiki_replica::driver::elections::{ELECTIONS_MAX, Election, UNREAD};
+use kontiki_stalls::{Id, SECONDS_MAX, Timeline};
+use serde_json::{Value, json};
+
+use super::metrics::Metrics;
 
 /// Input that a core has collected.
 pub(crate) struct Gathered {

@@ -9,9 +9,8 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use kontiki_engine::base::{Instant, ShardId};
 use kontiki_etcd::api::method::Method;
-use kontiki_stalls::{Class, SlowCall, Stages};
-
 use kontiki_runtime::io::stalls;
+use kontiki_stalls::{Class, SlowCall, Stages};
 
 /// Methods that count as reads, and those that count as writes.
 pub(super) const CLASSES: [&[Method]; 2] = [

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use kontiki_engine::base::Instant;
 use kontiki_etcd::api::method::Method;
+use kontiki_runtime::io::core_clock::Clock;
+use kontiki_runtime::limits::EDGE_OVERLOAD_LOG_INTERVAL;
 
 use super::counters::{EdgeCounters, Stages, count};
 use crate::budget::Budget;
 use crate::limits::EDGE_SLOW_LOG_INTERVAL;
-use kontiki_runtime::io::core_clock::Clock;
-use kontiki_runtime::limits::EDGE_OVERLOAD_LOG_INTERVAL;
 
 /// Executions above which etcd's metrics call a write or a read slow.
 const SLOW_WRITE: Duration = Duration::from_millis(100);

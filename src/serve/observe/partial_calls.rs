@@ -6,13 +6,13 @@ use std::net::SocketAddr;
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use kontiki_client::advice::shards::{METRIC, PartialCall};
 use kontiki_engine::base::{Instant, ShardId};
+use kontiki_runtime::io::doorbell::Doorbell;
+use kontiki_runtime::io::meters::counters;
 use prometheus::IntCounterVec;
 
 use super::notes::RareLog;
-use kontiki_client::advice::shards::{METRIC, PartialCall};
-use kontiki_runtime::io::doorbell::Doorbell;
-use kontiki_runtime::io::meters::counters;
 
 /// Least time between two lines about one kind of call. Periodic jobs repeat these calls.
 const LOG_INTERVAL: Duration = Duration::from_hours(1);

@@ -6,15 +6,15 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use kontiki_client::clock::{Clock, pause, wall};
 use kontiki_engine::base::MemberId;
+use kontiki_runtime::io::background::spawn_background;
+use kontiki_runtime::io::stalls::{self, Report};
 use kontiki_stalls::{Id, Recording, Retained, Second, StolenTime, Timeline};
 
 use super::metrics::Metrics;
 use super::notes::RareLog;
 use super::sampler::Sampler;
-use kontiki_client::clock::{Clock, pause, wall};
-use kontiki_runtime::io::background::spawn_background;
-use kontiki_runtime::io::stalls::{self, Report};
 
 /// Length from which a call or a stall gets a line in the log.
 const LOGGED_MS_MIN: f64 = 100.0;

@@ -7,11 +7,11 @@ use std::sync::{Mutex, PoisonError};
 use kontiki_engine::base::{Instant, ShardId};
 use kontiki_engine::shard::event::{Answer, Response};
 use kontiki_etcd::api::method::Method;
+use kontiki_replica::driver::milestones::Milestones;
+use kontiki_runtime::io::stalls::micros;
 use kontiki_stalls::{BUCKETS, Class, Id, SampledCall, bucket};
 
 use super::latencies::CLASSES;
-use kontiki_replica::driver::milestones::Milestones;
-use kontiki_runtime::io::stalls::micros;
 
 /// Buckets that share a sample.
 const RANGE_BUCKETS: usize = 2;

@@ -5,12 +5,12 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use kontiki_engine::base::Instant;
 use kontiki_etcd::api::status::Code;
+use kontiki_runtime::io::meters::METERS;
+use kontiki_runtime::io::stalls;
 use kontiki_stalls::{BUCKETS, Second, Syncs, bucket_us};
 
 use super::latencies::{self, CLASSES, Durations};
 use super::metrics::Metrics;
-use kontiki_runtime::io::meters::METERS;
-use kontiki_runtime::io::stalls;
 
 const PERCENTILES: [f64; 3] = [50.0, 99.0, 99.9];
 

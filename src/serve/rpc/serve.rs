@@ -6,6 +6,8 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use kontiki_http2::PREFACE;
+use kontiki_runtime::io::client_stream::Duplex;
+use kontiki_runtime::io::net::Accepted;
 
 use super::http1;
 use super::http2::{Http2, Moving};
@@ -15,8 +17,6 @@ use crate::calls::edge::Edge;
 use crate::limits::EDGE_FIRST_BYTES_MS_MAX;
 use crate::observe::counters::count;
 use crate::wire::Wire;
-use kontiki_runtime::io::client_stream::Duplex;
-use kontiki_runtime::io::net::Accepted;
 
 /// First byte of a TLS handshake.
 const TLS_HANDSHAKE: u8 = 22;

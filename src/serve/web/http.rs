@@ -8,9 +8,9 @@ use kontiki_engine::keyspace::request::{KeyRange, RangeRequest};
 use kontiki_engine::shard::event::{Alarm, AlarmKind, Status as ShardStatus};
 use kontiki_etcd::api::status::Status;
 use kontiki_etcd::api::version;
+use kontiki_runtime::origin::{has_dns_name, host_of, is_same};
 
 use crate::calls::config::{Allowed, EdgeConfig};
-use kontiki_runtime::origin::{has_dns_name, host_of, is_same};
 
 /// Resource of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]

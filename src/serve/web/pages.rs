@@ -14,6 +14,7 @@ use kontiki_engine::shard::event::{AlarmKind, Caller, LocalRequest, Request, Res
 use kontiki_engine::shard::figures::Figures;
 use kontiki_etcd::api::json;
 use kontiki_etcd::api::status::{self, Status as RpcStatus};
+use kontiki_runtime::io::pool::Pool;
 use rustix::process::{Resource, getrlimit};
 
 use super::console;
@@ -28,7 +29,6 @@ use crate::calls::relay::check_can_migrate;
 use crate::observe::counters::count;
 use crate::observe::metrics::RARE;
 use crate::wire::grpc::is_v2_path;
-use kontiki_runtime::io::pool::Pool;
 
 pub(crate) static SCRAPES: Pool = Pool::new("metrics");
 /// A recording may have megabytes, and must not delay a scrape.

@@ -14,14 +14,14 @@ use std::time::Duration;
 
 use kontiki_engine::base::Instant;
 use kontiki_http2::FRAME_BYTES_MAX;
+use kontiki_runtime::io::client_stream::Duplex;
+use kontiki_runtime::io::executor::note_heavy_work;
 
 use crate::budget::{Budget, Held, Share, Urgency};
 use crate::limits::{
     EDGE_HEAVY_TURN_BYTES, EDGE_OUTPUT_BYTES_MAX, EDGE_READ_BUFFER_BYTES, EDGE_TLS_UNSENT_BYTES,
     EDGE_TURN_READ_BYTES_MAX,
 };
-use kontiki_runtime::io::client_stream::Duplex;
-use kontiki_runtime::io::executor::note_heavy_work;
 
 const _: () = assert!(EDGE_READ_BUFFER_BYTES > 2 * FRAME_BYTES_MAX);
 

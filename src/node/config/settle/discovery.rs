@@ -1,11 +1,11 @@
 //! The flags that find the first members without `--initial-cluster`.
 
+use kontiki_client::tls::ClientFiles;
+use kontiki_client::tls::access::{ClientAccess, Login};
 use kontiki_engine::base::limits::{CLIENT_CALL_TIME_MAX, CLIENT_CONNECT_TIME_MAX};
 
 use super::{Checker, list};
 use crate::config::{ConfigError, Discovery, Url};
-use kontiki_client::tls::ClientFiles;
-use kontiki_client::tls::access::{ClientAccess, Login};
 
 const SRV: &str = "discovery-srv";
 const ENDPOINTS: &str = "discovery-endpoints";

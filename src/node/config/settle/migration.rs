@@ -2,9 +2,10 @@
 
 use std::path::PathBuf;
 
+use kontiki_client::tls::ClientFiles;
+
 use super::{Checker, list};
 use crate::config::{ConfigError, MigrationSettings, Url, Urls};
-use kontiki_client::tls::ClientFiles;
 
 const FROM: &str = "migrate-from";
 const CA: &str = "migrate-trusted-ca-file";

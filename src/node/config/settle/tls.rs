@@ -4,10 +4,11 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use super::{Checker, list};
-use crate::config::{ListenUrl, Notice, TlsSettings, Url, Urls};
 use kontiki_client::tls::TlsVersion;
 use kontiki_runtime::tls::SelfSigned;
+
+use super::{Checker, list};
+use crate::config::{ListenUrl, Notice, TlsSettings, Url, Urls};
 
 /// Longest validity of a self-signed certificate.
 const YEARS_MAX: u64 = 1_000;

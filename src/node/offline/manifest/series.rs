@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 use jiff::civil::DateTime;
+use kontiki_client::clock;
+use kontiki_datadir::directory::{rename_durably, replace_file};
 use kontiki_engine::base::ClusterId;
 use serde::{Deserialize, Serialize};
 
 use super::{HISTORY_FILE, Manifest};
-use kontiki_client::clock;
-use kontiki_datadir::directory::{rename_durably, replace_file};
 
 const NAME_FORMAT: &str = "backup-%Y%m%dT%H%M%S%.3fZ";
 const UNCONFIRMED: &str = "unconfirmed";

@@ -10,6 +10,11 @@ use std::io;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
+use kontiki_datadir::checkpoint::checkpoints_in;
+use kontiki_datadir::directory::{DataDirectory, DirectoryError};
+use kontiki_datadir::identity;
+use kontiki_datadir::read::{copy_of, read_segment};
+use kontiki_datadir::survey::{read_log, segment_files};
 use kontiki_engine::base::limits::CHECKPOINT_BLOCK_BYTES;
 use kontiki_engine::base::{Index, ShardId, Term};
 use kontiki_engine::checkpoint::salvage::{Losses, Salvager};
@@ -23,11 +28,6 @@ use super::lost_users;
 use super::member::{Member, OfflineError};
 use super::restore::{FIRST, FirstState, NewMember, RestoreError, refuse_content};
 use crate::config::{Config, Founding};
-use kontiki_datadir::checkpoint::checkpoints_in;
-use kontiki_datadir::directory::{DataDirectory, DirectoryError};
-use kontiki_datadir::identity;
-use kontiki_datadir::read::{copy_of, read_segment};
-use kontiki_datadir::survey::{read_log, segment_files};
 
 /// Nothing was salvaged. The log and the checkpoints are as they were.
 #[derive(Debug, thiserror::Error)]

@@ -2,10 +2,10 @@
 
 use std::fmt::Write as _;
 
+use kontiki_datadir::partial::require_whole;
 use kontiki_engine::base::limits::{SALVAGE_GAPS_SHOWN_MAX, SALVAGE_LEASE_SECONDS};
 
 use super::Salvaged;
-use kontiki_datadir::partial::require_whole;
 
 impl Salvaged {
     /// Appends the report to `lines`.

@@ -7,11 +7,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kontiki_datadir::directory::{DataDirectory, DirectoryError};
+use kontiki_datadir::identity::Identity;
+use kontiki_datadir::marks::Mark;
+use kontiki_datadir::removed;
 use kontiki_engine::base::{MemberId, ShardId};
 use kontiki_engine::shard::event::{
     Member, MembershipRefusal, MembershipRequest, ReadRequest, Refusal, Response,
 };
 use kontiki_engine::shard::figures::Figures;
+use kontiki_runtime::io::random::random_u64;
+use kontiki_runtime::tls::Tls;
 
 use super::plan::{self, Leader, Listed, Own, Pod, Role, Step};
 use super::survey::Survey;
@@ -21,12 +27,6 @@ use crate::server::setting_file;
 use crate::server::upkeep::{
     PAUSE_BUSY, PAUSE_SETTLED, PAUSE_WAITING, RootShard, RoundError, Warning,
 };
-use kontiki_datadir::directory::{DataDirectory, DirectoryError};
-use kontiki_datadir::identity::Identity;
-use kontiki_datadir::marks::Mark;
-use kontiki_datadir::removed;
-use kontiki_runtime::io::random::random_u64;
-use kontiki_runtime::tls::Tls;
 
 /// Entries that a learner may lack at its promotion. Writes may wait until the new voter has them.
 const PROMOTION_LAG_MAX: u64 = 4_096;

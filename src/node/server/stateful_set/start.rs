@@ -7,7 +7,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::future::join_all;
+use kontiki_datadir::directory::DataDirectory;
+use kontiki_datadir::identity;
+use kontiki_datadir::marks::Mark;
 use kontiki_engine::base::{ClusterId, ShardId};
+use kontiki_replica::transport::join::{self, ClusterView};
+use kontiki_runtime::io::executor::{self, sleep};
+use kontiki_runtime::io::random::random_u128;
+use kontiki_runtime::tls::Tls;
 use signal_hook::consts::signal::{SIGINT, SIGTERM};
 
 use super::plan::{self, Newcomer, Start};
@@ -21,13 +28,6 @@ use crate::server::{
     JoinFailure, ServerError, bootstrap, open_socket, root_password, setting_file, start_peer_tls,
     system,
 };
-use kontiki_datadir::directory::DataDirectory;
-use kontiki_datadir::identity;
-use kontiki_datadir::marks::Mark;
-use kontiki_replica::transport::join::{self, ClusterView};
-use kontiki_runtime::io::executor::{self, sleep};
-use kontiki_runtime::io::random::random_u128;
-use kontiki_runtime::tls::Tls;
 
 /// Makes SIGTERM and SIGINT end the process at once, until it is dropped. The first process of a container would
 /// otherwise ignore them.

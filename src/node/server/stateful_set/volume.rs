@@ -5,14 +5,14 @@
 //! from here on every start completes the rest
 //! ```
 
-use kontiki_engine::base::MemberId;
-use kontiki_engine::base::limits::SHARDS_MAX;
-
-use super::plan::{History, Own};
 use kontiki_client::clock;
 use kontiki_datadir::directory::{self, DataDirectory, DirectoryError, exists, explain};
 use kontiki_datadir::identity::{self, Identity};
 use kontiki_datadir::marks::Mark;
+use kontiki_engine::base::MemberId;
+use kontiki_engine::base::limits::SHARDS_MAX;
+
+use super::plan::{History, Own};
 
 const PART: &str = "removed.part";
 

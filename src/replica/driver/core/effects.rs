@@ -1,12 +1,12 @@
 //! Performs the effects of a shard. Commits, messages and mail are only queued, and leave at the end of the turn.
 
+use kontiki_datadir::log::LogJob;
 use kontiki_engine::base::Instant;
 use kontiki_engine::shard::event::{Answer, LogEffect, Notice, Refusal};
-
-use super::{LogBytes, Mail, Turns};
-use kontiki_datadir::log::LogJob;
 use kontiki_runtime::io::fatal::fatal;
 use kontiki_runtime::io::mailbox::SendError;
+
+use super::{LogBytes, Mail, Turns};
 
 impl Turns {
     /// Performs the effects of one event.

@@ -12,14 +12,14 @@ use kontiki_engine::shard::event::{Caller, Header, LocalRequest, ReadRequest, Re
 use kontiki_etcd::api::maintenance;
 use kontiki_etcd::api::status::{self, Status};
 use kontiki_etcd::backup::hash::Hasher;
+use kontiki_runtime::io::background::OwnCpu;
+use kontiki_runtime::io::pool::Pool;
 
 use super::Run;
 use crate::budget::Share;
 use crate::calls::ask::ShardClient;
 use crate::calls::backups::{BACKUPS_FULL, HistoryHash};
 use crate::limits::RECIPE_PAUSE;
-use kontiki_runtime::io::background::OwnCpu;
-use kontiki_runtime::io::pool::Pool;
 
 static HASHERS: Pool = Pool::with_own_cpu("hashes", OwnCpu::Avoided);
 

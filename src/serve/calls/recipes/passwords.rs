@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use bytes::Bytes;
+use kontiki_datadir::identity::random_u128;
 use kontiki_engine::keyspace::auth::{AuthError, Change, TokenDigest};
 use kontiki_engine::shard::event::{AuthQuery, AuthResponse, Header, Refusal, Response};
 use kontiki_etcd::api::auth::Credentials;
@@ -11,10 +12,9 @@ use kontiki_etcd::api::jwt::Claims;
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::status::{self, Status};
 use kontiki_etcd::api::{convert, method};
+use kontiki_runtime::io::pool::Pool;
 
 use super::Run;
-use kontiki_datadir::identity::random_u128;
-use kontiki_runtime::io::pool::Pool;
 
 /// Comparisons of one login while its user's password keeps being set.
 const LOGIN_ATTEMPTS_MAX: usize = 4;

@@ -13,11 +13,11 @@ use kontiki_engine::shard::event::{Caller, Header, LocalRequest, ReadRequest, Re
 use kontiki_etcd::api::convert;
 use kontiki_etcd::api::status::{self, Status};
 use kontiki_etcd::api::usage::{LargestRows, UsageQuery};
+use kontiki_runtime::io::pool::Pool;
 
 use super::Run;
 use crate::calls::ask::ShardClient;
 use crate::limits::EDGE_PIECE_PAUSE;
-use kontiki_runtime::io::pool::Pool;
 
 /// Calls that run on one core at a time.
 const CALLS_MAX: usize = 8;

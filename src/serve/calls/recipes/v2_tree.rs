@@ -8,10 +8,10 @@ use kontiki_engine::shard::event::{LocalRequest, ReadRequest, Response};
 use kontiki_etcd::api::convert;
 use kontiki_etcd::api::pb::kontiki::{V2TreeRequest, V2TreeResponse};
 use kontiki_etcd::api::status::{self, Status};
+use kontiki_runtime::io::pool::Pool;
 
 use super::Run;
 use crate::calls::backups::BACKUPS_FULL;
-use kontiki_runtime::io::pool::Pool;
 
 static FREEING: Pool = Pool::new("v2-tree");
 

@@ -3,6 +3,7 @@
 //! A request is kept until its response begins. It is sent again only if it had no effect, or may be repeated.
 
 use bytes::Bytes;
+use kontiki_client::ResponseFields;
 use kontiki_engine::base::Instant;
 use kontiki_engine::keyspace::auth::AuthError;
 use kontiki_etcd::api::convert::FRAME_PREFIX_BYTES;
@@ -18,7 +19,6 @@ use super::unavailable;
 use crate::observe::audit::PassedLine;
 use crate::wire::grpc::Token;
 use crate::wire::grpc::{self, RequestFields};
-use kontiki_client::ResponseFields;
 
 /// Times that the source may refuse the stream of a call, as it does after its GOAWAY.
 const REFUSALS_MAX: u8 = 3;

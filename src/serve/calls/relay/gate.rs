@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use kontiki_client::Unstarted;
 use kontiki_engine::base::{Instant, ShardId};
 use kontiki_engine::keyspace::revision::FIRST_MAIN;
 use kontiki_engine::shard::event::{
@@ -17,7 +18,6 @@ use kontiki_etcd::api::status::{self, Status};
 use super::Task;
 use crate::calls::ask::ShardClient;
 use crate::calls::edge::Edge;
-use kontiki_client::Unstarted;
 
 /// Pause after a check that has held the calls.
 pub(super) const RETRY: Duration = Duration::from_millis(10);

@@ -8,10 +8,16 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_lite::{AsyncRead, AsyncWrite};
+use kontiki_client::{NEVER, ResponseFields, addresses, identity};
 use kontiki_engine::base::Instant;
 use kontiki_engine::base::url::Url;
 use kontiki_etcd::api::method::Method;
 use kontiki_http2::{Connection, Event, Head, Settings};
+use kontiki_runtime::io::background::run_background;
+use kontiki_runtime::io::client_stream::Duplex;
+use kontiki_runtime::io::executor::timeout;
+use kontiki_runtime::io::net::TcpStream;
+use kontiki_runtime::tls::Connector;
 
 use super::call::Call;
 use super::route::{self, Certificate};
@@ -20,12 +26,6 @@ use crate::calls::connections::Admission;
 use crate::calls::edge::Edge;
 use crate::limits::{EDGE_OUTPUT_BYTES_MAX, EDGE_STREAM_TURN_BYTES};
 use crate::wire::{Liveness, Wire, time};
-use kontiki_client::{NEVER, ResponseFields, addresses, identity};
-use kontiki_runtime::io::background::run_background;
-use kontiki_runtime::io::client_stream::Duplex;
-use kontiki_runtime::io::executor::timeout;
-use kontiki_runtime::io::net::TcpStream;
-use kontiki_runtime::tls::Connector;
 
 /// Bytes of one response that may wait for the client.
 const STREAM_WINDOW_BYTES: u32 = 256 << 10;

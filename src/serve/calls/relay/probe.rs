@@ -4,6 +4,8 @@ use std::future::poll_fn;
 use std::io;
 use std::task::Poll;
 
+use kontiki_client::identity;
+use kontiki_client::{ResponseFields, shown};
 use kontiki_etcd::api::convert::frame;
 use kontiki_etcd::api::method::Method;
 use kontiki_http2::{Event, Reason};
@@ -11,8 +13,6 @@ use kontiki_http2::{Event, Reason};
 use super::link::Link;
 use crate::calls::edge::Edge;
 use crate::wire::grpc::Assembler;
-use kontiki_client::identity;
-use kontiki_client::{ResponseFields, shown};
 
 /// Size of the response, which has a header and one sentence.
 const RESPONSE_BYTES_MAX: u64 = 4 << 10;

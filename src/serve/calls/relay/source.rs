@@ -9,11 +9,11 @@ use kontiki_engine::base::Instant;
 use kontiki_engine::base::url::Url;
 use kontiki_engine::keyspace::auth::AuthError;
 use kontiki_etcd::api::status::Status;
+use kontiki_runtime::io::meters::register;
+use kontiki_runtime::tls::Connector;
 use prometheus::IntGauge;
 
 use crate::calls::edge::Edge;
-use kontiki_runtime::io::meters::register;
-use kontiki_runtime::tls::Connector;
 
 /// Time between two checks for the promotion while calls are open at the source.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(100);

@@ -11,6 +11,7 @@ use kontiki_engine::shard::renewal_stream::RenewalStream;
 use kontiki_etcd::api::lease;
 use kontiki_etcd::api::method::Method;
 use kontiki_etcd::api::status;
+use kontiki_replica::driver::router::Session;
 use slab::Slab;
 
 use super::{Calls, SHARD_FULL, Sink};
@@ -19,7 +20,6 @@ use crate::limits::{EDGE_IDLE_CALLS_MAX, EDGE_RENEWAL_REQUESTS_MAX};
 use crate::observe::counters;
 use crate::observe::observer::Source;
 use crate::wire::grpc::{Assembler, Head, RequestFields};
-use kontiki_replica::driver::router::Session;
 
 /// Requests of a connection's streams. Unlike other calls, a stream has many at a time, so they need tickets of their own.
 pub(super) struct Lane {

@@ -6,6 +6,8 @@
 use std::rc::Rc;
 
 use kontiki_engine::base::{CoreId, Instant};
+use kontiki_replica::driver::demand::Arrival;
+use kontiki_runtime::io::spread::Traffic;
 
 use super::{Calls, Sink, Windows};
 use crate::calls::call::{Body, Call, KeepAlives, State, Stream};
@@ -13,8 +15,6 @@ use crate::calls::connections::Client;
 use crate::calls::edge::Edge;
 use crate::calls::watches::{MovingStream, Watches};
 use crate::wire::grpc::Assembler;
-use kontiki_replica::driver::demand::Arrival;
-use kontiki_runtime::io::spread::Traffic;
 
 /// Watches of a connection that can move. They leave in one turn, which takes about a microsecond for each.
 const WATCHES_MAX: usize = 16_384;

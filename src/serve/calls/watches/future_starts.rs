@@ -5,13 +5,13 @@
 use std::rc::Rc;
 
 use futures_util::future::join_all;
+use kontiki_client::advice::shards::PartialCall;
 use kontiki_engine::base::ShardId;
 
 use super::catch_up::catch_up_shard;
 use super::hub::Hub;
 use crate::calls::edge::Edge;
 use crate::observe::partial_calls::FutureWatch;
-use kontiki_client::advice::shards::PartialCall;
 
 /// Checks the queued watches of a core, for as long as the process lives.
 pub async fn report_future_starts(edge: Rc<Edge>) {

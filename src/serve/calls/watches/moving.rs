@@ -9,6 +9,7 @@ use std::rc::Rc;
 use kontiki_engine::base::CoreId;
 use kontiki_engine::shard::event::{Caller, Header};
 use kontiki_engine::shard::watch::State;
+use kontiki_replica::driver::demand::Arrival;
 
 use super::hub::Watch;
 use super::pins::Pins;
@@ -17,7 +18,6 @@ use super::unread::MovingResponses;
 use super::{Inbox, Watches};
 use crate::calls::edge::Edge;
 use crate::observe::observer::Source;
-use kontiki_replica::driver::demand::Arrival;
 
 /// A stream without anything of a core.
 pub(crate) struct MovingStream {

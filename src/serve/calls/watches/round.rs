@@ -9,6 +9,7 @@ use std::ops::Range;
 
 use kontiki_engine::shard::feed::Batch;
 use kontiki_engine::shard::watch::Delivery;
+use kontiki_replica::driver::demand::Offer;
 
 use super::Watches;
 use super::hub::Hub;
@@ -18,7 +19,6 @@ use crate::limits::{
     CHANGES_BYTES_MIN, WATCH_ROUND_EVENTS_MAX, WATCH_SLICE_EVENTS_MAX, WATCH_SLICE_WATCHES_MAX,
     WATCH_STREAM_BYTES_MAX,
 };
-use kontiki_replica::driver::demand::Offer;
 
 /// Batches that were taken from the router.
 #[derive(Default)]

@@ -6,11 +6,11 @@ use std::rc::Rc;
 use std::task::Poll;
 
 use kontiki_engine::shard::event::Answer;
+use kontiki_runtime::io::executor::note_heavy_work;
 
 use super::round::{Batches, Slice};
 use crate::calls::edge::Edge;
 use crate::limits::{EDGE_PIECE_PAUSE, WATCH_LEADER_LOOK, WATCH_ROUND_PAUSE};
-use kontiki_runtime::io::executor::note_heavy_work;
 
 /// Serves the watches of a core, as long as the core lives.
 pub async fn serve_watches(edge: Rc<Edge>) {

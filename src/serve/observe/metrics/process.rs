@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use kontiki_runtime::io::stats::CoreStats;
 use rustix::process::{Resource, getrlimit};
 
 use super::{COUNTER, GAUGE, Sheet};
-use kontiki_runtime::io::stats::CoreStats;
 
 /// Unit of the times in `/proc`, on every architecture.
 const TICKS_PER_SECOND: f64 = 100.0;

@@ -4,9 +4,8 @@ use std::borrow::Cow;
 use std::sync::LazyLock;
 
 use kontiki_etcd::api::status::Status;
-use prometheus::{Histogram, IntCounterVec, IntGaugeVec};
-
 use kontiki_runtime::io::meters::{counters, gauges, histogram};
+use prometheus::{Histogram, IntCounterVec, IntGaugeVec};
 
 pub(crate) static RARE: LazyLock<Rare> = LazyLock::new(Rare::new);
 

@@ -5,9 +5,10 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
+use kontiki_runtime::io::client_stream::Duplex;
+
 use super::progress::{Phase, Progress};
 use crate::wire::Wire;
-use kontiki_runtime::io::client_stream::Duplex;
 
 /// The wire of one HTTP/1.1 connection: a flush is a flush.
 ///

@@ -24,6 +24,7 @@ use http::{HeaderName, HeaderValue, Method, StatusCode, Version, header};
 use hyper::body::{Body, Incoming};
 use hyper::server::conn::http1::Builder;
 use hyper::service::service_fn;
+use kontiki_runtime::io::client_stream::Duplex;
 
 use self::body::ResponseBody;
 use self::line::Line;
@@ -42,7 +43,6 @@ use crate::web::gateway::{self, WebSocketCall};
 use crate::web::http::{self as rules, Refusal};
 use crate::web::pages::{PageRequest, Pages, Reply};
 use crate::wire::Wire;
-use kontiki_runtime::io::client_stream::Duplex;
 
 /// Requests of one connection.
 struct Service {

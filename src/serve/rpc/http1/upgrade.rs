@@ -4,12 +4,12 @@ use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Version, header};
+use kontiki_runtime::origin::is_same;
 
 use crate::calls::config::Allowed;
 use crate::web::gateway::WebSocketCall;
 use crate::web::http::Page;
 use crate::web::pages::PageRequest;
-use kontiki_runtime::origin::is_same;
 
 /// Text that the protocol appends to the client's key.
 const KEY_SUFFIX: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";

@@ -9,6 +9,7 @@ use std::task::Context;
 use std::time::Duration;
 
 use kontiki_engine::base::Instant;
+use kontiki_runtime::io::core_clock::Sleep;
 
 use super::pages::PageStreams;
 use super::streams::Connection;
@@ -17,7 +18,6 @@ use crate::budget::fairness::Groups;
 use crate::calls::edge::Edge;
 use crate::calls::table::Calls;
 use crate::limits::EDGE_LOAN_DELAY;
-use kontiki_runtime::io::core_clock::Sleep;
 
 /// Uploaded bytes from which a round is no stall. One slow client of a proxy must not hide a blocked one.
 const ROUND_BYTES_MIN: usize = 128 << 10;

@@ -4,6 +4,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use kontiki_engine::base::{CoreId, Instant};
+use kontiki_replica::driver::demand::Arrival;
+use kontiki_runtime::io::client_stream::Duplex;
 
 use super::Http2;
 use super::streams::Connection;
@@ -11,8 +13,6 @@ use crate::calls::edge::Edge;
 use crate::calls::table::{Calls, Movable, MovingCalls};
 use crate::limits::WATCH_ROUND_PAUSE;
 use crate::wire::Wire;
-use kontiki_replica::driver::demand::Arrival;
-use kontiki_runtime::io::client_stream::Duplex;
 
 /// Longest wait for the end of large responses. The connection is served as usual meanwhile.
 const PLAN_TIME_MAX: Duration = Duration::from_secs(2);

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures_lite::FutureExt;
 use kontiki_etcd::api::method::{Method, Shape};
 use kontiki_etcd::api::status::{self, Code, Status};
+use kontiki_runtime::io::core_clock::Sleep;
 
 use crate::budget::fairness::Groups;
 use crate::budget::{Held, Share};
@@ -23,7 +24,6 @@ use crate::limits::{
     GATEWAY_RESPONSE_FACTOR, GATEWAY_STEPS_PER_TURN,
 };
 use crate::wire::grpc::{self, Assembler, RequestFields};
-use kontiki_runtime::io::core_clock::Sleep;
 
 /// Response that the caller has not taken. Each step adds about one piece.
 #[derive(Default)]

@@ -10,6 +10,8 @@ use bytes::{Buf, Bytes};
 use futures_lite::future::yield_now;
 use kontiki_engine::base::Instant;
 use kontiki_etcd::api::status::{self, Code, Status};
+use kontiki_runtime::io::client_stream::Duplex;
+use kontiki_runtime::io::core_clock::Sleep;
 use tungstenite::protocol::frame::FrameHeader;
 use tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
 use tungstenite::protocol::{CloseFrame, Role, WebSocketConfig, WebSocketContext};
@@ -21,8 +23,6 @@ use crate::budget::{Held, Share};
 use crate::calls::edge::Edge;
 use crate::limits::{EDGE_OUTPUT_BYTES_MAX, EDGE_TICK_MS};
 use crate::wire::Wire;
-use kontiki_runtime::io::client_stream::Duplex;
-use kontiki_runtime::io::core_clock::Sleep;
 
 /// Size of the library's read buffer, until a message needs more.
 const READ_BYTES: usize = 4_096;

@@ -10,6 +10,7 @@ use futures_lite::future::{or, yield_now};
 use kontiki_etcd::api::json;
 use kontiki_etcd::api::method::{Method, Shape};
 use kontiki_etcd::api::status;
+use kontiki_runtime::io::client_stream::Duplex;
 
 use super::exchange::Exchange;
 use super::socket::{End, Socket};
@@ -20,7 +21,6 @@ use crate::calls::connections::Admission;
 use crate::calls::edge::Edge;
 use crate::limits::EDGE_HTTP1_IDLE_MS_MAX;
 use crate::wire::Wire;
-use kontiki_runtime::io::client_stream::Duplex;
 
 /// Time for the last messages of a call during a shutdown.
 const STOP_WAIT_MAX: Duration = Duration::from_secs(1);

@@ -8,6 +8,7 @@ use kontiki_engine::shard::event::{
 };
 use kontiki_engine::shard::figures::Figures;
 use kontiki_etcd::api::v2::{Failure, members};
+use kontiki_runtime::io::meters::METERS;
 use serde_json::{Map, Value, json};
 
 use super::Call;
@@ -16,7 +17,6 @@ use crate::calls::ask::ShardClient;
 use crate::web::gateway::RequestBody;
 use crate::web::http::Page;
 use crate::web::pages::PageRequest;
-use kontiki_runtime::io::meters::METERS;
 
 const USERS_ARE_OF_V3: &str = "kontiki: the v2 API has no users and roles of its own: manage them with \
                                `etcdctl user`, `etcdctl role` and `etcdctl auth` of the v3 API";

@@ -8,13 +8,13 @@ use kontiki_engine::shard::event::{
     AuthQuery, AuthResponse, Caller, Header, LocalRequest, Refusal, Request, Response,
 };
 use kontiki_etcd::api::status::Status;
+use kontiki_runtime::io::pool::Pool;
 
 use super::Call;
 use crate::calls::ask::ShardClient;
 use crate::calls::recipes::{HASHING, is_password};
 use crate::limits::V2_LOGINS_MAX;
 use crate::observe::observer::{Source, UNOBSERVED};
-use kontiki_runtime::io::pool::Pool;
 
 impl Call {
     /// Asks the root shard as the client's user. Credentials count before a certificate.

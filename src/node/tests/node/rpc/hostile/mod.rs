@@ -5,13 +5,14 @@ mod stalls;
 
 use std::time::Duration;
 
-use super::support::{Core, call, call_raw, finish, frame, head, run, settle};
 use kontiki_engine::keyspace::request::{KeyValue, PutResponse, RangeResponse};
 use kontiki_engine::shard::event::{ReadRequest, Refusal, Request, Response};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_serve::rpc::EdgeConfig;
 use proptest::prelude::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+
+use super::support::{Core, call, call_raw, finish, frame, head, run, settle};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
