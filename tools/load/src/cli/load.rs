@@ -503,7 +503,7 @@ fn value_size(text: &str) -> Result<ValueSpec, String> {
     };
     match (parse(size_min), parse(size_max)) {
         (Some(size_min), Some(size_max)) if size_min <= size_max => {
-            Ok(ValueSpec { size_min, size_max })
+            Ok(ValueSpec::random(size_min, size_max))
         }
         _ => Err(format!(
             "{text:?} is not a size such as 256 or 100-2000, of at most {VALUE_BYTES_MAX}"

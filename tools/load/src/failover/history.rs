@@ -223,10 +223,7 @@ fn run_spec(spec: &Spec, cluster: &Cluster, record: RecordSpec) -> RunSpec {
         size_bytes: 0,
         ..KeySpec::uniform(LOAD_PREFIX, spec.history_keys)
     };
-    let values = ValueSpec {
-        size_min: 16,
-        size_max: 64,
-    };
+    let values = ValueSpec::random(16, 64);
     let workload = WorkloadSpec {
         range_keys: RANGE_KEYS,
         fill: true,

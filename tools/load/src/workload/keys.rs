@@ -1,4 +1,4 @@
-//! Choice of keys, and the bytes of keys and values.
+//! Choice of keys, and their bytes.
 
 use std::f64::consts::E;
 
@@ -82,28 +82,6 @@ fn key_order(text: &str) -> Result<KeyOrder, String> {
     }
 }
 
-/// Sizes of values, in bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ValueSpec {
-    pub size_min: usize,
-    /// Every size up to this one is equally likely.
-    pub size_max: usize,
-}
-
-impl ValueSpec {
-    pub fn equal(size: usize) -> ValueSpec {
-        ValueSpec {
-            size_min: size,
-            size_max: size,
-        }
-    }
-}
-
-/// Size of the stamp at the front of each value: number and planned start of the put. Short values have only a part of
-/// it.
-pub(crate) const STAMP_BYTES: usize = 16;
-/// Size of the pool of random bytes from which values are cut.
-const POOL_BYTES: usize = 64 * 1024;
 /// Prime factor that scatters ranks over the key space without collisions.
 const SCATTER: u64 = 2_654_435_761;
 
@@ -248,55 +226,6 @@ fn key_digits(spec: &KeySpec) -> usize {
         .max(needed)
 }
 
-/// Value maker of one thread.
-#[derive(Clone, Debug)]
-pub(crate) struct ValueMaker {
-    spec: ValueSpec,
-    pool: Vec<u8>,
-    number: u64,
-    value: Vec<u8>,
-}
-
-impl ValueMaker {
-    /// Creates a maker. Values with a whole stamp are unique over all workers.
-    pub(crate) fn new(spec: ValueSpec, worker: u64, random: &mut fastrand::Rng) -> ValueMaker {
-        let mut pool = vec![0; POOL_BYTES + spec.size_max];
-        random.fill(&mut pool);
-        ValueMaker {
-            spec,
-            pool,
-            number: worker << 48,
-            value: Vec::new(),
-        }
-    }
-
-    /// Returns the value of a put that is planned for `start_ns`.
-    pub(crate) fn next(&mut self, start_ns: u64, random: &mut fastrand::Rng) -> &[u8] {
-        let ValueSpec { size_min, size_max } = self.spec;
-        let size = if size_min == size_max {
-            size_max
-        } else {
-            random.usize(size_min..=size_max)
-        };
-        let from = random.usize(0..POOL_BYTES);
-        self.value.clear();
-        self.value.extend_from_slice(&self.pool[from..from + size]);
-        self.number += 1;
-        let mut stamp = [0; STAMP_BYTES];
-        stamp[..8].copy_from_slice(&self.number.to_be_bytes());
-        stamp[8..].copy_from_slice(&start_ns.to_be_bytes());
-        let stamped = size.min(STAMP_BYTES);
-        self.value[..stamped].copy_from_slice(&stamp[..stamped]);
-        &self.value
-    }
-}
-
-/// Returns the planned start of the put that wrote `value`; `None` without a whole stamp.
-pub(crate) fn stamped_start_ns(value: &[u8]) -> Option<u64> {
-    let stamp = value.get(8..STAMP_BYTES)?;
-    Some(u64::from_be_bytes(stamp.try_into().ok()?))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -379,27 +308,5 @@ mod tests {
             .map(|turn| worker_count[turn % 2].next(&mut random))
             .collect();
         assert_eq!(picks, (0..10).collect::<Vec<_>>());
-    }
-
-    /// Goal: values have sizes within bounds, differ, and tell when their put was to start.
-    #[test]
-    fn values() {
-        let mut random = fastrand::Rng::with_seed(1);
-        let sizes = ValueSpec {
-            size_min: 20,
-            size_max: 30,
-        };
-        let mut maker = ValueMaker::new(sizes, 3, &mut random);
-        let first = maker.next(77, &mut random).to_vec();
-        let second = maker.next(78, &mut random).to_vec();
-        assert!(first != second && (20..=30).contains(&first.len()));
-        assert_eq!(stamped_start_ns(&first), Some(77));
-        let small = ValueSpec {
-            size_min: 3,
-            size_max: 3,
-        };
-        let mut maker = ValueMaker::new(small, 0, &mut random);
-        assert_eq!(maker.next(9, &mut random).len(), 3);
-        assert_eq!(stamped_start_ns(b"abc"), None);
     }
 }

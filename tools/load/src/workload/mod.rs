@@ -9,16 +9,19 @@ pub(crate) mod messages;
 mod proto;
 mod requests;
 mod revisions;
+mod values;
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-pub use keys::{KeyOrder, KeySpec, ValueSpec};
+pub use keys::{KeyOrder, KeySpec};
+pub use values::ValueSpec;
 
-pub(crate) use keys::{KEY_BYTES, PREFIX_DEFAULT, STAMP_BYTES, own_prefix, stamped_start_ns};
+pub(crate) use keys::{KEY_BYTES, PREFIX_DEFAULT, own_prefix};
 pub(crate) use requests::{Effect, RequestGenerator, RequestInfo};
 pub(crate) use revisions::Revisions;
+pub(crate) use values::{STAMP_BYTES, stamped_start_ns};
 
 /// Kind of operation. Each is counted on its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -192,10 +195,14 @@ impl WorkloadSpec {
             KeyOrder::Zipfian { exponent } => format!("zipfian {exponent}"),
         };
         let values = match self.values {
-            ValueSpec { size_min, size_max } if size_min == size_max => {
+            ValueSpec {
+                size_min, size_max, ..
+            } if size_min == size_max => {
                 format!("{size_max} B values")
             }
-            ValueSpec { size_min, size_max } => format!("values of {size_min} to {size_max} B"),
+            ValueSpec {
+                size_min, size_max, ..
+            } => format!("values of {size_min} to {size_max} B"),
         };
         let mut summary = format!(
             "{}{consistency}, {} ({order}), {values}",

@@ -9,8 +9,9 @@ use prost::Message;
 
 use crate::wire::Method;
 
-use super::keys::{KeyPicker, ValueMaker, scattered, write_key};
+use super::keys::{KeyPicker, scattered, write_key};
 use super::messages::{self, Answer, prefix_end};
+use super::values::ValueMaker;
 use super::{KeyOrder, Kind, Revisions, WorkloadSpec};
 
 /// Number of remembered revisions, to find one that was given twice.
@@ -82,7 +83,7 @@ impl RequestGenerator {
         worker_count: u64,
         modified: Revisions,
     ) -> RequestGenerator {
-        let mut random =
+        let random =
             fastrand::Rng::with_seed(spec.seed.wrapping_mul(worker_count).wrapping_add(worker));
         let leases_max = spec
             .leases
@@ -91,7 +92,7 @@ impl RequestGenerator {
             .max(1) as usize;
         RequestGenerator {
             keys: KeyPicker::new(&spec.keys, worker, worker_count),
-            values: ValueMaker::new(spec.values, worker, &mut random),
+            values: ValueMaker::new(spec.values, spec.seed, worker),
             key: Vec::new(),
             key_end: Vec::new(),
             weight_sum: spec.mix.iter().map(|(_, weight)| weight).sum(),
@@ -200,7 +201,7 @@ impl RequestGenerator {
 
     fn put(&mut self, key: u64, start_ns: u64, lease: i64, out: &mut Vec<u8>) -> RequestInfo {
         write_key(&mut self.key, &self.spec.keys, key);
-        let value = self.values.next(start_ns, &mut self.random);
+        let value = self.values.next(Some(key), start_ns, &mut self.random);
         write(out, &messages::put(&self.key, value, lease));
         self.asked(Kind::Put, Method::Put, key as i64)
     }
@@ -257,7 +258,7 @@ impl RequestGenerator {
 
     fn swap(&mut self, key: u64, start_ns: u64, out: &mut Vec<u8>) -> RequestInfo {
         write_key(&mut self.key, &self.spec.keys, key);
-        let value = self.values.next(start_ns, &mut self.random);
+        let value = self.values.next(Some(key), start_ns, &mut self.random);
         write(
             out,
             &messages::swap(&self.key, value, self.modified.of(key)),
