@@ -494,10 +494,10 @@ impl RunResult {
         named.map_or_else(Latency::new, |done| done.latency.clone())
     }
 
-    /// Returns the successes of one kind of operation, by its name.
+    /// Returns the successes of an operation by its name, or of a kind at all prefixes.
     pub fn count_of(&self, name: &str) -> u64 {
-        let named = self.operations.iter().find(|done| done.name == name);
-        named.map_or(0, OpResult::count)
+        let is_named = |done: &&OpResult| done.name == name || Kind::name_in(&done.name) == name;
+        sum(self.operations.iter().filter(is_named).map(OpResult::count))
     }
 
     /// Returns the highest rate of ending leases that held, or zero; `None` if none was tried.

@@ -107,7 +107,7 @@ impl Prepared<'_> {
 
     /// Deletes the new prefix, which is empty. That changes nothing, and needs the permission of the puts and of their deletion.
     fn check_permission(&self) -> Result<(), Failure> {
-        let (load, prefix) = (&self.load, &self.load.workload.keys.prefix);
+        let (load, prefix) = (&self.load, &self.load.workload.prefix);
         let called = (load.access).call::<DeleteRangeResponse>(
             &load.endpoints[0],
             Method::DeleteRange,

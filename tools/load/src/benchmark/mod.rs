@@ -29,7 +29,7 @@ use crate::report::pairs::distinct;
 use crate::report::{Facts, Unit};
 use crate::run::{self, RateOrder, RunError, RunSpec, Survey, whole_ns};
 use crate::shape::{RATE_MAX, RampSpec, Shape};
-use crate::workload::{PREFIX_DEFAULT, WorkloadSpec};
+use crate::workload::{PREFIX_DEFAULT, PrefixLoad};
 
 /// Directory of the results, unless a flag names another place.
 pub(crate) const OUT_DEFAULT: &str = "kontiki-benchmark";
@@ -158,7 +158,7 @@ impl<'a> Prepared<'a> {
         let mut survey = Survey::take(&endpoints, &access, CALL_TIME_MAX)?;
         survey.identify(&access);
         let prefix = format!("{PREFIX_DEFAULT}benchmark-{:08x}/", fastrand::u32(..));
-        let mut workload = WorkloadSpec::puts(&prefix, KEYS, spec.value_size, 1);
+        let mut workload = PrefixLoad::puts(&prefix, KEYS, spec.value_size, 1);
         workload.keys.size_bytes = KEY_BYTES;
         let load = RunSpec {
             label: "put".to_owned(),
@@ -223,7 +223,7 @@ impl<'a> Prepared<'a> {
         ));
         note(format_args!(
             "  keys:     {}, deleted afterwards",
-            self.load.workload.keys.prefix
+            self.load.workload.prefix
         ));
         let when = if spec.compact {
             " between two compactions"
@@ -269,7 +269,7 @@ impl<'a> Prepared<'a> {
     ) -> Result<Outcome<Benchmark>, Failure> {
         let (started, mut found) = (Timestamp::now(), std::mem::take(&mut self.found));
         self.load_disks(&mut found, stop)?;
-        let keys = Restore::keys(&self.connect, &self.load.workload.keys.prefix)?;
+        let keys = Restore::keys(&self.connect, &self.load.workload.prefix)?;
         let loaded = self.load_rates(&mut found, stop);
         self.load.generators = None;
         let deleted = keys.end();

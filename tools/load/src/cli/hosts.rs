@@ -7,7 +7,7 @@ use crate::generators::{GENERATORS_MAX, Generators, Place};
 use crate::report::pairs::distinct;
 use crate::run::RunSpec;
 use crate::shape::Shape;
-use crate::workload::Kind;
+use crate::workload::PrefixLoad;
 
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Load from other hosts")]
@@ -49,13 +49,8 @@ impl Hosts {
                     .into(),
             );
         }
-        let uses_leases = [Kind::Grant, Kind::Renew, Kind::Expiry].map(|it| spec.workload.does(it));
-        if spec.workload.watchers > 0 || uses_leases.contains(&true) {
-            return Err("--generators cannot divide watchers and leases; use put, get, range, txn, delete or mixed".into());
-        }
-        let needs_keys =
-            [Kind::Get, Kind::Range, Kind::Txn, Kind::Delete].map(|it| spec.workload.does(it));
-        if needs_keys.contains(&true) && !spec.workload.fill {
+        let lacks_keys = |load: &PrefixLoad| load.needs_keys() && !load.fill;
+        if spec.workload.loads.iter().any(lacks_keys) {
             return Err("each of the --generators has keys of its own; omit --no-fill".into());
         }
         let (Shape::Closed { in_flight }
@@ -68,11 +63,6 @@ impl Hosts {
             "with these generators, --connections",
             spec.connections,
             count,
-        )?;
-        at_least(
-            "with these generators, --keys",
-            spec.workload.keys.count,
-            count as u64,
         )?;
         at_least(
             "with these generators, --total",

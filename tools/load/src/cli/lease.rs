@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::load::LoadArguments;
 use crate::flags::Failure;
-use crate::workload::{Kind, WorkloadSpec};
+use crate::workload::{Kind, PrefixLoad};
 
 /// Default time to live.
 const TTL_SECONDS: u32 = 60;
@@ -43,13 +43,13 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     arguments.load.run(workload(arguments)?)
 }
 
-fn workload(arguments: &Arguments) -> Result<WorkloadSpec, Failure> {
+fn workload(arguments: &Arguments) -> Result<PrefixLoad, Failure> {
     let kind = match arguments.operation {
         Operation::Renew => Kind::Renew,
         Operation::Grant => Kind::Grant,
         Operation::Expire => Kind::Expiry,
     };
-    let mut workload = arguments.load.workload(vec![(kind, 1)]);
+    let mut workload = arguments.load.workload(vec![(kind, 1.0)]);
     workload.leases = arguments.leases.max(1);
     let mut ttl = arguments.ttl.unwrap_or(TTL_SECONDS).max(1);
     if arguments.operation == Operation::Expire {

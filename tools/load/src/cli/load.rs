@@ -20,7 +20,7 @@ use crate::report::runs::failures;
 use crate::result::{ResultFile, RunResult};
 use crate::run::{self, RecordClock, RecordSpec, RunError, RunSpec};
 use crate::shape::{OPEN_IN_FLIGHT_MAX, RATE_MAX, RampSpec, Shape};
-use crate::workload::{KeySpec, Kind, ValueSpec, WorkloadSpec};
+use crate::workload::{KeySpec, Kind, PrefixLoad, ValueSpec, WorkloadSpec};
 
 /// Default number of connections.
 const CONNECTIONS: usize = 10;
@@ -200,15 +200,11 @@ struct Keys {
 
 impl LoadArguments {
     /// Returns a workload of `mix` with the settings of the command line.
-    pub(super) fn workload(&self, mix: Vec<(Kind, u32)>) -> WorkloadSpec {
-        let needs_keys = mix
-            .iter()
-            .any(|(kind, _)| matches!(kind, Kind::Get | Kind::Range | Kind::Txn | Kind::Delete));
+    pub(super) fn workload(&self, mix: Vec<(Kind, f64)>) -> PrefixLoad {
         let keys = self.keys.space.clone();
-        WorkloadSpec {
-            fill: self.keys.fill || (needs_keys && !self.keys.no_fill),
-            ..WorkloadSpec::new(mix, keys, self.keys.value_size, self.keys.seed)
-        }
+        let mut load = PrefixLoad::new(mix, keys, self.keys.value_size, self.keys.seed);
+        load.fill = self.keys.fill || (load.needs_keys() && !self.keys.no_fill);
+        load
     }
 
     /// Returns whether the load is an open loop.
@@ -239,8 +235,9 @@ impl LoadArguments {
     }
 
     /// Runs the workload, delivers the result, and returns the exit code.
-    pub(super) fn run(&self, workload: WorkloadSpec) -> Result<ExitCode, Failure> {
-        let mut spec = self.spec(workload)?;
+    pub(super) fn run(&self, workload: PrefixLoad) -> Result<ExitCode, Failure> {
+        at_least("--keys", workload.keys.count, 1)?;
+        let mut spec = self.spec(workload.into())?;
         if let Some(cpu) = self.shape.cpu {
             crate::measure::cpu::bind_to_cpu(cpu)
                 .map_err(|error| format!("--cpu {cpu}: {error}"))?;
@@ -263,7 +260,7 @@ impl LoadArguments {
             .and_then(|runs| self.judge(runs, &saved));
         for spec in sides.iter().filter(|_| self.keys.clean && may_have_written) {
             match (
-                clean(&spec.endpoints, &spec.access, &spec.workload.keys.prefix),
+                clean(&spec.endpoints, &spec.access, &spec.workload.prefix),
                 &judged,
             ) {
                 (Err(error), Err(_)) => note(format_args!("kontiki-load: {error}")),
@@ -357,7 +354,6 @@ impl LoadArguments {
 
     fn spec(&self, workload: WorkloadSpec) -> Result<RunSpec, Failure> {
         let shape = &self.shape;
-        at_least("--keys", workload.keys.count, 1)?;
         at_least("--total", self.time.total.unwrap_or(1), 1)?;
         at_least("--duration", self.duration(), Duration::from_micros(1))?;
         let in_flight =
@@ -397,12 +393,7 @@ impl LoadArguments {
         let (endpoints, access) = self.connect.resolve()?;
         Ok(RunSpec {
             label: match self.label.as_str() {
-                "" => workload
-                    .mix
-                    .iter()
-                    .map(|(kind, _)| kind.name())
-                    .collect::<Vec<_>>()
-                    .join("+"),
+                "" => Vec::from_iter(workload.mix().map(|(it, _)| it.kind.name())).join("+"),
                 label => label.to_owned(),
             },
             endpoints,
@@ -454,12 +445,15 @@ impl LoadArguments {
     fn check_renewals(&self, workload: &WorkloadSpec, rate: f64) -> Result<(), String> {
         let by_total = self.time.total.unwrap_or(0) as f64 / rate;
         let run_seconds = self.span().map_or(by_total, |span| span.as_secs_f64());
-        let round_seconds = workload.leases as f64 / (rate * workload.share(Kind::Renew));
-        let ttl = workload.lease_ttl_seconds;
-        if workload.does(Kind::Renew) && round_seconds.min(run_seconds) >= ttl as f64 {
-            return Err(format!(
-                "--rate {rate} renews each lease every {round_seconds:.0} s, but it expires after {ttl} s; raise --rate or lower --leases"
-            ));
+        for load in workload.loads.iter().filter(|load| load.does(Kind::Renew)) {
+            let round_seconds =
+                load.leases as f64 * workload.weight_sum() / (rate * load.weight(Kind::Renew));
+            let ttl = load.lease_ttl_seconds;
+            if round_seconds.min(run_seconds) >= ttl as f64 {
+                return Err(format!(
+                    "--rate {rate} renews each lease every {round_seconds:.0} s, but it expires after {ttl} s; raise --rate or lower --leases"
+                ));
+            }
         }
         Ok(())
     }

@@ -88,7 +88,7 @@ pub fn main() -> ExitCode {
     let done = match CommandLine::parse().command {
         Command::Put(arguments) => operations::write(Kind::Put, &arguments),
         Command::Get(arguments) => operations::get(&arguments),
-        Command::Range(arguments) => operations::range(vec![(Kind::Range, 1)], &arguments),
+        Command::Range(arguments) => operations::range(vec![(Kind::Range, 1.0)], &arguments),
         Command::Txn(arguments) => operations::write(Kind::Txn, &arguments),
         Command::Delete(arguments) => operations::write(Kind::Delete, &arguments),
         Command::Mixed(arguments) => operations::mixed(&arguments),

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use super::load::LoadArguments;
 use crate::flags::{Failure, within};
-use crate::workload::{KUBE_MIX, Kind, STAMP_BYTES, WorkloadSpec};
+use crate::workload::{KUBE_MIX, Kind, PrefixLoad, STAMP_BYTES};
 
 /// Command line of `get`.
 #[derive(Clone, Debug, clap::Args)]
@@ -81,21 +81,21 @@ pub(super) struct KubeArguments {
 }
 
 pub(super) fn write(kind: Kind, load: &LoadArguments) -> Result<ExitCode, Failure> {
-    let mut workload = load.workload(vec![(kind, 1)]);
+    let mut workload = load.workload(vec![(kind, 1.0)]);
     // Deletions need existing keys.
     workload.fill |= kind == Kind::Delete;
     load.run(workload)
 }
 
 pub(super) fn get(arguments: &GetArguments) -> Result<ExitCode, Failure> {
-    let mut workload = arguments.load.workload(vec![(Kind::Get, 1)]);
+    let mut workload = arguments.load.workload(vec![(Kind::Get, 1.0)]);
     workload.serializable = arguments.serializable;
     arguments.load.run(workload)
 }
 
 /// Runs a mix that may contain ranges.
 pub(super) fn range(
-    mix: Vec<(Kind, u32)>,
+    mix: Vec<(Kind, f64)>,
     arguments: &RangeArguments,
 ) -> Result<ExitCode, Failure> {
     let mut workload = arguments.get.load.workload(mix);
@@ -119,11 +119,12 @@ pub(super) fn mixed(arguments: &MixedArguments) -> Result<ExitCode, Failure> {
     for (kind, weight) in &mix {
         within(&format!("--{kind}"), *weight, 0..=1_000_000)?;
     }
-    range(mix, &arguments.reads)
+    let mix = mix.into_iter().map(|(kind, weight)| (kind, weight.into()));
+    range(mix.collect(), &arguments.reads)
 }
 
 pub(super) fn watch(arguments: &WatchArguments) -> Result<ExitCode, Failure> {
-    let mut workload = arguments.load.workload(vec![(Kind::Put, 1)]);
+    let mut workload = arguments.load.workload(vec![(Kind::Put, 1.0)]);
     workload.watch_streams = arguments.watch_streams.max(1);
     workload.watched_keys = arguments.watched_keys;
     if workload.watched_keys > 0 {
@@ -140,7 +141,7 @@ pub(super) fn kube(arguments: &KubeArguments) -> Result<ExitCode, Failure> {
 }
 
 /// Adds watchers, and makes room in each value for the planned start of its put.
-fn watched(mut workload: WorkloadSpec, watchers: u64) -> WorkloadSpec {
+fn watched(mut workload: PrefixLoad, watchers: u64) -> PrefixLoad {
     workload.watchers = watchers;
     workload.values.size_min = workload.values.size_min.max(STAMP_BYTES);
     workload.values.size_max = workload.values.size_max.max(STAMP_BYTES);

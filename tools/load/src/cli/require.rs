@@ -109,7 +109,10 @@ impl Figure {
 impl Requirement {
     /// Describes each operation of the run that violates the bound. A figure that was not measured is a violation.
     fn violations(&self, run: &RunResult, reference: Option<&RunResult>) -> Vec<String> {
-        let is_meant = |done: &&OpResult| self.kind.is_none_or(|kind| kind.name() == done.name);
+        let is_meant = |done: &&OpResult| {
+            self.kind
+                .is_none_or(|kind| kind.name() == Kind::name_in(&done.name))
+        };
         let meant: Vec<_> = run.operations.iter().filter(is_meant).collect();
         let unmet = |why: &str| format!("{} is not met: {why}", self.text);
         if meant.is_empty() {

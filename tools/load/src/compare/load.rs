@@ -6,7 +6,7 @@ use super::point::{
     ClosedLoop, Connections, Data, FanOut, HIGHEST_IN_FLIGHT, OpenLoop, Operation, Pace, SteadyLoad,
 };
 use crate::shape::Shape;
-use crate::workload::{KUBE_MIX, Kind, STAMP_BYTES, WorkloadSpec};
+use crate::workload::{KUBE_MIX, Kind, PrefixLoad, STAMP_BYTES};
 
 /// Renewed leases.
 const LEASES: u64 = 1_000;
@@ -21,7 +21,7 @@ const ENDING_WARM_UP: Duration = Duration::from_secs(ENDING_TTL_SECONDS as u64 +
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Load {
-    pub(super) workload: WorkloadSpec,
+    pub(super) workload: PrefixLoad,
     pub(super) shape: Shape,
     pub(super) connections: usize,
     pub(super) leader_only: bool,
@@ -30,7 +30,7 @@ pub(super) struct Load {
 }
 
 impl Load {
-    fn new(workload: WorkloadSpec, shape: Shape, connections: usize) -> Load {
+    fn new(workload: PrefixLoad, shape: Shape, connections: usize) -> Load {
         Load {
             workload,
             shape,
@@ -56,7 +56,7 @@ impl Load {
         has_watchers: bool,
         data: &Data,
     ) -> Load {
-        let workload = WorkloadSpec {
+        let workload = PrefixLoad {
             watchers: if has_watchers { fan_out.watchers() } else { 0 },
             watched_keys: fan_out.keys,
             ..workload(Kind::Put, fan_out.keys, true, data)
@@ -74,7 +74,7 @@ impl Load {
 
     /// Returns a steady load. `rate` applies if the point has no pace.
     pub(super) fn of_steady(point: &SteadyLoad, rate: f64, data: &Data) -> Load {
-        let workload = WorkloadSpec {
+        let workload = PrefixLoad {
             fill: true,
             watchers: data.watchers,
             ..workload(Kind::Put, data.keys, true, data)
@@ -94,7 +94,7 @@ impl Load {
         connections: Connections,
         data: &Data,
     ) -> Load {
-        let workload = WorkloadSpec {
+        let workload = PrefixLoad {
             // It sees the ends.
             watchers: 1,
             lease_ttl_seconds: match ends {
@@ -113,13 +113,13 @@ impl Load {
 }
 
 /// Returns a workload of one kind. Values of watched keys have room for the planned start of their put.
-fn workload(kind: Kind, keys: u64, watched: bool, data: &Data) -> WorkloadSpec {
+fn workload(kind: Kind, keys: u64, watched: bool, data: &Data) -> PrefixLoad {
     let value_bytes = data.value_bytes.max(if watched { STAMP_BYTES } else { 0 });
-    WorkloadSpec {
-        mix: vec![(kind, 1)],
+    PrefixLoad {
+        mix: vec![(kind, 1.0)],
         range_keys: data.range_keys,
         leases: LEASES,
-        ..WorkloadSpec::puts("kontiki-load/", keys, value_bytes, data.seed)
+        ..PrefixLoad::puts("kontiki-load/", keys, value_bytes, data.seed)
     }
 }
 
@@ -156,8 +156,8 @@ impl OpenLoop {
 
 impl Operation {
     /// Returns the generator's workload.
-    fn workload(self, data: &Data) -> WorkloadSpec {
-        let filled = |kind| WorkloadSpec {
+    fn workload(self, data: &Data) -> PrefixLoad {
+        let filled = |kind| PrefixLoad {
             fill: true,
             serializable: self == Operation::GetSerializable,
             ..workload(kind, data.keys, self == Operation::Kube, data)
@@ -168,12 +168,12 @@ impl Operation {
             Operation::Range => filled(Kind::Range),
             Operation::Txn => filled(Kind::Txn),
             Operation::LeaseRenew => workload(Kind::Renew, data.keys, false, data),
-            Operation::Watch => WorkloadSpec {
+            Operation::Watch => PrefixLoad {
                 watchers: data.watchers,
                 watched_keys: 1,
                 ..workload(Kind::Put, 1, true, data)
             },
-            Operation::Kube => WorkloadSpec {
+            Operation::Kube => PrefixLoad {
                 mix: KUBE_MIX.to_vec(),
                 watchers: KUBE_WATCHERS,
                 ..filled(Kind::Txn)

@@ -141,7 +141,7 @@ impl Fresh<'_> {
         let mut steady = since_begin();
 
         plan.warm_up = Duration::ZERO;
-        plan.workload.fill = false;
+        plan.workload.loads[0].fill = false;
         plan.duration = Duration::from_secs((plan.duration.as_secs() / 4).max(1));
         let wanted = self.checkpoints_wanted(point);
         for _ in 0..EXTENSIONS_MAX {

@@ -66,7 +66,7 @@ impl Fresh<'_> {
 
 /// Returns a request to watch a key of its own.
 fn watch(number: usize) -> WatchRequest {
-    messages::watch(format!("kontiki-load/{number:011}").as_bytes(), &[])
+    messages::watch(format!("kontiki-load/{number:011}").as_bytes(), &[], false)
 }
 
 /// Waits until the next watch of a stream is created.

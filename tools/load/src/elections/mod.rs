@@ -27,7 +27,7 @@ use crate::report::{Block, Facts, Report};
 use crate::run::{Background, RunSpec, SuccessCounter, WRONG_ANSWER, compact_regularly, whole_ns};
 use crate::shape::Shape;
 use crate::wire::{Access, Endpoint};
-use crate::workload::WorkloadSpec;
+use crate::workload::PrefixLoad;
 
 pub use crate::run::Compactions;
 pub use count::{Count, Election};
@@ -329,7 +329,7 @@ impl Spec {
 
     fn load(&self, cluster: &Cluster, successes: &Arc<SuccessCounter>) -> RunSpec {
         let (setup, in_flight) = (&self.setup, self.in_flight);
-        let workload = WorkloadSpec::puts(
+        let workload = PrefixLoad::puts(
             "kontiki-load/steady/",
             self.keys,
             setup.value_size,

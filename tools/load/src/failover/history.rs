@@ -23,7 +23,7 @@ use crate::history::{Checker, Close, Entry, Outcome, RecordReader, Report, Reque
 use crate::output::note;
 use crate::run::{Background, RecordSpec, RunSpec, WRONG_ANSWER, whole_ns};
 use crate::shape::Shape;
-use crate::workload::{KeySpec, Kind, ValueSpec, WorkloadSpec};
+use crate::workload::{KeySpec, Kind, PrefixLoad, ValueSpec};
 
 /// Prefix of the load's keys.
 const LOAD_PREFIX: &str = "kontiki-load/history/";
@@ -32,12 +32,12 @@ const LOAD_FILE: &str = "load.record";
 /// Record of the trials.
 const TRIALS_FILE: &str = "trials.record";
 /// Weights of the operations.
-const MIX: [(Kind, u32); 5] = [
-    (Kind::Put, 30),
-    (Kind::Get, 30),
-    (Kind::Txn, 20),
-    (Kind::Delete, 15),
-    (Kind::Range, 5),
+const MIX: [(Kind, f64); 5] = [
+    (Kind::Put, 30.0),
+    (Kind::Get, 30.0),
+    (Kind::Txn, 20.0),
+    (Kind::Delete, 15.0),
+    (Kind::Range, 5.0),
 ];
 /// Keys of one range.
 const RANGE_KEYS: u64 = 20;
@@ -224,10 +224,10 @@ fn run_spec(spec: &Spec, cluster: &Cluster, record: RecordSpec) -> RunSpec {
         ..KeySpec::uniform(LOAD_PREFIX, spec.history_keys)
     };
     let values = ValueSpec::random(16, 64);
-    let workload = WorkloadSpec {
+    let workload = PrefixLoad {
         range_keys: RANGE_KEYS,
         fill: true,
-        ..WorkloadSpec::new(MIX.to_vec(), keys, values, spec.setup.seed)
+        ..PrefixLoad::new(MIX.to_vec(), keys, values, spec.setup.seed)
     };
     let in_flight = spec.history_in_flight.max(cluster.size());
     RunSpec {

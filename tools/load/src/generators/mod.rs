@@ -69,7 +69,7 @@ impl Generators {
         let names = Vec::from_iter(sessions.iter().map(|it| it.name.clone()));
         if spec.announces {
             let endpoints = Vec::from_iter(spec.endpoints.iter().map(ToString::to_string));
-            let (to, prefix) = (endpoints.join(", "), &spec.workload.keys.prefix);
+            let (to, prefix) = (endpoints.join(", "), &spec.workload.prefix);
             note(format_args!(
                 "Target: {to}, from {}; keys with the prefix {prefix:?}",
                 listed(&names)
@@ -209,14 +209,14 @@ mod tests {
     use super::*;
     use crate::result::Host;
     use crate::shape::Shape;
-    use crate::workload::WorkloadSpec;
+    use crate::workload::PrefixLoad;
 
     /// Goal: a late start, a standstill and busy threads are faults. A spinning thread is always busy.
     #[test]
     fn faults() {
         let check =
             |threads, spins, [delay_ms, paused_ms, cpu_ms]: [u64; 3], expected: Option<&str>| {
-                let workload = WorkloadSpec::puts("k", 1, 1, 1);
+                let workload = PrefixLoad::puts("k", 1, 1, 1);
                 let mut spec = RunSpec::new(Vec::new(), workload, Shape::steady(1.0));
                 (spec.threads, spec.spins) = (threads, spins);
                 let (mut run, mut host) = (RunResult::begin(""), Host::default());

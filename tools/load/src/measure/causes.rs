@@ -77,7 +77,7 @@ impl Evidence {
         let medians_ns = BTreeMap::from_iter(
             operations
                 .iter()
-                .map(|done| (done.name.as_str(), done.latency.quantile_ns(0.5))),
+                .map(|done| (Kind::name_in(&done.name), done.latency.quantile_ns(0.5))),
         );
         let mut peaks = Slowest::spikes(&self.slowest);
         peaks.retain(|peak| {

@@ -5,21 +5,33 @@ use std::time::Duration;
 
 use super::tally::Sample;
 use crate::result::{Interval, OpResult};
-use crate::workload::Kind;
+use crate::workload::{Kind, PrefixKind, WorkloadSpec};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-#[derive(Debug, Default)]
-pub(crate) struct Collector(BTreeMap<Kind, OpResult>);
+#[derive(Debug)]
+pub(crate) struct Collector {
+    /// Name of each load.
+    names: Vec<String>,
+    all: BTreeMap<PrefixKind, OpResult>,
+}
 
 impl Collector {
+    pub(crate) fn new(workload: &WorkloadSpec) -> Collector {
+        Collector {
+            names: Vec::from_iter(workload.loads.iter().map(|load| load.name.clone())),
+            all: BTreeMap::new(),
+        }
+    }
+
     /// Adds the counts of a thread.
     pub(crate) fn add(&mut self, sample: Sample) {
-        for (kind, mut counted) in sample.kinds {
+        for (operation, mut counted) in sample.kinds {
+            let name = || operation.kind.name_at(&self.names[operation.load]);
             let all = self
-                .0
-                .entry(kind)
-                .or_insert_with(|| OpResult::new(kind.name()));
+                .all
+                .entry(operation)
+                .or_insert_with(|| OpResult::new(name()));
             counted.series.push(Interval {
                 second: sample.second,
                 length: SECOND,
@@ -33,34 +45,41 @@ impl Collector {
 
     /// Returns the number of failed operations.
     pub(crate) fn errors(&self) -> u64 {
-        self.0.values().map(OpResult::error_count).sum()
+        self.all.values().map(OpResult::error_count).sum()
     }
 
     /// Returns the number of requests that have ended. Events and expiries are not requests.
     pub(crate) fn requests(&self) -> u64 {
-        let all = self.0.iter();
-        let requests = all.filter(|(kind, _)| !matches!(kind, Kind::Event | Kind::Expiry));
+        let all = self.all.iter();
+        let requests = all.filter(|(it, _)| !matches!(it.kind, Kind::Event | Kind::Expiry));
         requests
             .map(|(_, all)| all.count() + all.error_count())
             .sum()
     }
 
-    /// Returns the latencies of one second, for a line of progress.
-    pub(crate) fn second(&self, second: u32) -> impl Iterator<Item = (Kind, &Interval)> {
-        self.0.iter().filter_map(move |(kind, all)| {
-            let at = all.series.binary_search_by_key(&second, |each| each.second);
-            Some((*kind, &all.series[at.ok()?]))
-        })
+    /// Returns the latencies of one second at all prefixes together, for a line of progress.
+    pub(crate) fn second(&self, second: u32) -> BTreeMap<Kind, OpResult> {
+        let mut kinds = BTreeMap::new();
+        for (operation, all) in &self.all {
+            if let Ok(at) = all.series.binary_search_by_key(&second, |each| each.second) {
+                let sum = kinds
+                    .entry(operation.kind)
+                    .or_insert_with(|| OpResult::new(""));
+                sum.latency.add(&all.series[at].latency.unpack());
+                sum.timed_out += all.series[at].timed_out;
+            }
+        }
+        kinds
     }
 
     /// Returns the results for a measured part of `duration`, whose last second may be shorter.
     pub(crate) fn finish(mut self, duration: Duration) -> Vec<OpResult> {
-        for interval in self.0.values_mut().flat_map(|all| &mut all.series) {
+        for interval in self.all.values_mut().flat_map(|all| &mut all.series) {
             interval.length = duration
                 .saturating_sub(SECOND * interval.second)
                 .min(SECOND);
         }
-        self.0.into_values().collect()
+        self.all.into_values().collect()
     }
 }
 
@@ -68,23 +87,25 @@ impl Collector {
 mod tests {
     use super::*;
     use crate::measure::Tally;
+    use crate::workload::PrefixLoad;
 
     /// Goal: totals, seconds and errors of two threads add up, and a tally begins again after its hand-over.
     #[test]
     fn adds_up() {
-        let mut collector = Collector::default();
+        let mut collector = Collector::new(&PrefixLoad::puts("k", 1, 1, 1).into());
+        let [put, get] = [Kind::Put, Kind::Get].map(|kind| PrefixKind { load: 0, kind });
         let mut lanes = [Tally::default(), Tally::default()];
         for second in 0..3 {
             for (number, lane) in lanes.iter_mut().enumerate() {
-                lane.done(Kind::Put, 1000 * (number as u64 + 1));
+                lane.done(put, 1000 * (number as u64 + 1));
                 if second == 1 {
-                    lane.failed(Kind::Get, "Unavailable", "no leader");
+                    lane.failed(get, "Unavailable", "no leader");
                 }
                 collector.add(lane.hand_over(second));
             }
         }
         assert_eq!(collector.errors(), 2);
-        assert_eq!(collector.second(1).next().expect("puts").1.count(), 2);
+        assert_eq!(collector.second(1)[&Kind::Put].count(), 2);
         let operations = collector.finish(Duration::from_millis(2500));
         let [put, get] = &operations[..] else {
             panic!("two kinds: {operations:?}");

@@ -11,7 +11,7 @@ use crate::measure::{Slowest, Tally, Timed};
 use crate::result::{LatencyParts, OpResult};
 use crate::wire::{End, Event, rejects_token};
 use crate::workload::messages::watch_answer;
-use crate::workload::{Effect, Kind, RequestGenerator, RequestInfo, stamped_start_ns};
+use crate::workload::{Effect, Kind, PrefixKind, RequestGenerator, RequestInfo, stamped_start_ns};
 
 use super::expected::ExpectedEvents;
 use super::record::{CallEnd, Recorder};
@@ -88,8 +88,8 @@ struct WatchStream {
     seen: Vec<(i64, u64)>,
     /// Put events since the load began, for each watcher.
     puts_seen: Vec<u64>,
-    /// Place of each watcher's keys in the [`ExpectedEvents`], in the order of the requests.
-    keys: Vec<usize>,
+    /// Load of each watcher and its number there, in the order of the requests.
+    watchers: Vec<(usize, u64)>,
     created: usize,
     /// Number of created and refused watchers.
     answered: usize,
@@ -98,6 +98,21 @@ struct WatchStream {
     lost: bool,
     /// Requests in order, kept only for a record.
     asked: Vec<Vec<u8>>,
+}
+
+impl WatchStream {
+    /// Returns the operation under which the events of a watcher count. An unknown watcher counts as the first.
+    fn events(&self, watcher: i64) -> PrefixKind {
+        let own = self
+            .watchers
+            .get(watcher as usize)
+            .or(self.watchers.first());
+        let load = own.map_or(0, |(load, _)| *load);
+        PrefixKind {
+            load,
+            kind: Kind::Event,
+        }
+    }
 }
 
 /// Calls in flight and counters of one thread.
@@ -250,7 +265,7 @@ impl CallTable {
             link,
             seen: Vec::new(),
             puts_seen: Vec::new(),
-            keys: Vec::new(),
+            watchers: Vec::new(),
             created: 0,
             answered: 0,
             wanted,
@@ -260,10 +275,10 @@ impl CallTable {
         WATCH_TOKEN | (self.watches.len() - 1) as u64
     }
 
-    /// Stores the request for a watcher, numbered over all threads.
-    pub(super) fn watch_asked(&mut self, token: u64, watcher: u64, request: &[u8]) {
+    /// Stores the request for a watcher of a load.
+    pub(super) fn watch_asked(&mut self, token: u64, watcher: (usize, u64), request: &[u8]) {
         let watch = &mut self.watches[(token & !WATCH_TOKEN) as usize];
-        watch.keys.push(self.expected.place(watcher));
+        watch.watchers.push(watcher);
         if self.recorder.is_some() {
             watch.asked.push(request.to_vec());
         }
@@ -277,31 +292,34 @@ impl CallTable {
         }
     }
 
-    /// Returns the number of missing events for each watcher that existed when the load began.
-    fn missing_events(&self) -> impl Iterator<Item = u64> {
+    /// Returns the load and the number of missing events for each watcher that existed when the load began.
+    fn missing_events(&self) -> impl Iterator<Item = (usize, u64)> {
         let lives = |watch: &&WatchStream| watch.wanted > 0;
         self.watches[..self.watches_of_all]
             .iter()
             .filter(lives)
-            .flat_map(|watch| watch.keys.iter().enumerate().map(move |at| (watch, at)))
-            .map(|(watch, (watcher, key))| {
+            .flat_map(|watch| watch.watchers.iter().enumerate().map(move |at| (watch, at)))
+            .map(|(watch, (watcher, own))| {
                 let puts = watch.puts_seen.get(watcher).copied().unwrap_or(0);
                 let (revision, _) = watch.seen.get(watcher).copied().unwrap_or((0, 0));
-                self.expected.missing(*key, puts, revision)
+                (own.0, self.expected.missing(*own, puts, revision))
             })
     }
 
     /// Returns whether any watcher still misses an acknowledged put of its keys.
     pub(super) fn awaits_events(&self) -> bool {
-        self.missing_events().any(|missing| missing > 0)
+        self.missing_events().any(|(_, missing)| missing > 0)
     }
 
     /// Counts missing events as lost, after a wait of `waited_ns`.
     pub(super) fn miss_events(&mut self, waited_ns: u64) {
-        let missing = self.missing_events().sum();
+        let all = Vec::from_iter(self.missing_events().filter(|(_, missing)| *missing > 0));
         let why = "an acknowledged put was not seen by a watcher of its key";
-        if missing > 0 {
-            let events = self.tally.of(Kind::Event);
+        for (load, missing) in all {
+            let events = self.tally.of(PrefixKind {
+                load,
+                kind: Kind::Event,
+            });
             events.add_errors("event missing", why, missing);
             (0..missing).for_each(|_| events.add_timeout(waited_ns));
         }
@@ -353,7 +371,7 @@ impl CallTable {
                     recorder.watch_ended(place, now_ns);
                 }
                 let (code, text) = failure(&end);
-                self.tally.failed(Kind::Event, &code, &text);
+                self.tally.failed(watch.events(0), &code, &text);
             }
             Event::Ended(token, end) if token & RENEW_TOKEN != 0 => {
                 let renewals = std::mem::take(&mut self.renewals[link]);
@@ -389,7 +407,7 @@ impl CallTable {
             return;
         };
         call.open = false;
-        let (kind, link, start_ns) = (call.asked.kind, call.link, call.start_ns);
+        let (operation, link, start_ns) = (call.asked.operation, call.link, call.start_ns);
         let verdict = call.verdict.take();
         let (subject, revision) = (call.asked.subject, call.revision);
         let (sent_ns, late) = (call.sent_ns, call.expires_ns <= now_ns);
@@ -401,7 +419,7 @@ impl CallTable {
             // Deadlines are checked only every few milliseconds, so the call may be late.
             (End::Ok, Some(Ok(_))) if late && !self.filling => {
                 self.timed_out(
-                    kind,
+                    operation,
                     Some((link, sent_ns)),
                     start_ns..now_ns,
                     TIMEOUT,
@@ -414,20 +432,22 @@ impl CallTable {
                 if let Some(successes) = self.successes.as_ref().filter(|_| !self.filling) {
                     successes.add(now_ns);
                 }
-                if kind == Kind::Put && !self.filling {
-                    self.expected.acknowledged(subject, revision);
+                let is_put = matches!(operation.kind, Kind::Put | Kind::Txn | Kind::Create);
+                if is_put && effect == Effect::Done && !self.filling {
+                    self.expected
+                        .acknowledged(operation.load, subject, revision);
                 }
                 if self.window.holds(start_ns) {
                     self.last_counted_ns = now_ns;
-                    self.tally.done(kind, now_ns.saturating_sub(start_ns));
+                    self.tally.done(operation, now_ns.saturating_sub(start_ns));
                     if let Some(member) = self.member(Some(link)) {
                         member.latency.record_ns(now_ns.saturating_sub(start_ns));
                     }
-                    self.keep_times(kind, Some((link, sent_ns)), start_ns..now_ns);
+                    self.keep_times(operation, Some((link, sent_ns)), start_ns..now_ns);
                     match effect {
                         Effect::Done => {}
-                        Effect::Miss => self.tally.of(kind).misses += 1,
-                        Effect::Conflict => self.tally.of(kind).conflicts += 1,
+                        Effect::Miss => self.tally.of(operation).misses += 1,
+                        Effect::Conflict => self.tally.of(operation).conflicts += 1,
                     }
                     if let Some(parts) = &mut self.parts {
                         parts.lateness.record_ns(sent_ns.saturating_sub(start_ns));
@@ -436,11 +456,11 @@ impl CallTable {
                 }
             }
             (End::Ok, Some(Err(why))) => {
-                self.failed(kind, Some(link), start_ns, WRONG_ANSWER, &why)
+                self.failed(operation, Some(link), start_ns, WRONG_ANSWER, &why)
             }
             (End::Ok, None) => {
                 self.failed(
-                    kind,
+                    operation,
                     Some(link),
                     start_ns,
                     WRONG_ANSWER,
@@ -458,9 +478,15 @@ impl CallTable {
                     End::Status(DEADLINE_EXCEEDED, _) | End::NoStatus(DEADLINE_EXCEEDED, _)
                 );
                 if late || has_expired || text.contains("request timed out") {
-                    self.timed_out(kind, Some((link, sent_ns)), start_ns..now_ns, &code, &text);
+                    self.timed_out(
+                        operation,
+                        Some((link, sent_ns)),
+                        start_ns..now_ns,
+                        &code,
+                        &text,
+                    );
                 } else {
-                    self.failed(kind, Some(link), start_ns, &code, &text);
+                    self.failed(operation, Some(link), start_ns, &code, &text);
                 }
             }
         }
@@ -474,13 +500,14 @@ impl CallTable {
     /// Ends the calls in flight at the end of the run.
     pub(super) fn give_up(&mut self, now_ns: u64) {
         self.end_watches(now_ns);
-        for end_ns in self.requests.overdue(self.window.until_ns) {
+        for (load, end_ns) in self.requests.overdue(self.window.until_ns) {
             if self.window.holds(end_ns) && end_ns <= now_ns {
-                self.tally
-                    .failed(Kind::Expiry, TIMEOUT, "the key is still there");
-                self.tally
-                    .of(Kind::Expiry)
-                    .add_timeout(now_ns.saturating_sub(end_ns));
+                let expiries = self.tally.of(PrefixKind {
+                    load,
+                    kind: Kind::Expiry,
+                });
+                expiries.add_error(TIMEOUT, "the key is still there");
+                expiries.add_timeout(now_ns.saturating_sub(end_ns));
             }
         }
         for place in 0..self.calls.len() {
@@ -519,13 +546,20 @@ impl CallTable {
         self.members.get_mut(*self.member_of.get(link?)?)
     }
 
-    fn failed(&mut self, kind: Kind, link: Option<usize>, start_ns: u64, code: &str, why: &str) {
+    fn failed(
+        &mut self,
+        operation: PrefixKind,
+        link: Option<usize>,
+        start_ns: u64,
+        code: &str,
+        why: &str,
+    ) {
         if self.filling {
             self.fill_failure
                 .get_or_insert_with(|| format!("{code}: {why}"));
         } else if self.window.holds(start_ns) || code == WRONG_ANSWER {
             // A wrong response counts also outside the measured part.
-            self.tally.failed(kind, code, why);
+            self.tally.failed(operation, code, why);
             if let Some(member) = self.member(link) {
                 member.add_error(code, why);
             }
@@ -533,10 +567,15 @@ impl CallTable {
     }
 
     /// Keeps a request for the search for causes. `sent` has its connection and the time of its sending.
-    fn keep_times(&mut self, kind: Kind, sent: Option<(usize, u64)>, waited_ns: Range<u64>) {
+    fn keep_times(
+        &mut self,
+        operation: PrefixKind,
+        sent: Option<(usize, u64)>,
+        waited_ns: Range<u64>,
+    ) {
         if !self.members.is_empty() {
             self.slowest.add(Timed {
-                kind,
+                kind: operation.kind,
                 member: sent.map(|(link, _)| self.member_of[link]),
                 thread: self.thread,
                 due_ns: waited_ns.start,
@@ -549,18 +588,18 @@ impl CallTable {
     /// Counts a failure whose time from the planned start belongs in the percentiles.
     fn timed_out(
         &mut self,
-        kind: Kind,
+        operation: PrefixKind,
         sent: Option<(usize, u64)>,
         waited_ns: Range<u64>,
         code: &str,
         why: &str,
     ) {
         let link = sent.map(|(link, _)| link);
-        self.failed(kind, link, waited_ns.start, code, why);
+        self.failed(operation, link, waited_ns.start, code, why);
         if self.window.holds(waited_ns.start) {
-            self.keep_times(kind, sent, waited_ns.clone());
+            self.keep_times(operation, sent, waited_ns.clone());
             let waited_ns = waited_ns.end.saturating_sub(waited_ns.start);
-            self.tally.of(kind).add_timeout(waited_ns);
+            self.tally.of(operation).add_timeout(waited_ns);
             if let Some(member) = self.member(link) {
                 member.add_timeout(waited_ns);
             }
@@ -568,9 +607,9 @@ impl CallTable {
     }
 
     /// Counts an operation that was due and never sent.
-    pub(super) fn never_sent(&mut self, kind: Kind, waited_ns: Range<u64>) {
+    pub(super) fn never_sent(&mut self, operation: PrefixKind, waited_ns: Range<u64>) {
         let why = "the servers were too slow to accept it before the timeout";
-        self.timed_out(kind, None, waited_ns, "not sent", why);
+        self.timed_out(operation, None, waited_ns, "not sent", why);
     }
 
     /// Ends the expired calls, and gives their connections and streams to `cancel`.
@@ -586,18 +625,18 @@ impl CallTable {
                 continue;
             }
             call.open = false;
-            let (kind, link, start_ns, stream) =
-                (call.asked.kind, call.link, call.start_ns, call.stream);
+            let (operation, link, start_ns, stream) =
+                (call.asked.operation, call.link, call.start_ns, call.stream);
             self.write_down(place, None, now_ns);
             // Renewals share a stream, which stays open. Late responses are ignored.
-            if kind != Kind::Renew {
+            if operation.kind != Kind::Renew {
                 cancel(link, stream);
             }
             self.free.push(place as u32);
             self.open_count -= 1;
             self.busy[link] -= 1;
             self.timed_out(
-                kind,
+                operation,
                 Some((link, self.calls[place].sent_ns)),
                 start_ns..now_ns,
                 TIMEOUT,
@@ -607,13 +646,14 @@ impl CallTable {
     }
 
     fn watch_message(&mut self, token: u64, message: &[u8], now_ns: u64) {
-        let Some(response) = watch_answer(message) else {
-            self.tally
-                .failed(Kind::Event, WRONG_ANSWER, "malformed watch response");
-            return;
-        };
         let stream = (token & !WATCH_TOKEN) as usize;
         let watch = &mut self.watches[stream];
+        let Some(response) = watch_answer(message) else {
+            self.tally
+                .failed(watch.events(0), WRONG_ANSWER, "malformed watch response");
+            return;
+        };
+        let events = watch.events(response.watcher);
         if let Some(recorder) = &mut self.recorder {
             // Servers create or refuse watchers in the order of the requests.
             let asked = watch.asked.get(watch.answered).map(Vec::as_slice);
@@ -622,7 +662,7 @@ impl CallTable {
         watch.answered += usize::from(response.created);
         if response.cancelled {
             let why = String::from_utf8_lossy(response.reason);
-            self.tally.failed(Kind::Event, "watch cancelled", &why);
+            self.tally.failed(events, "watch cancelled", &why);
             // The cancellation was already counted.
             let place = usize::try_from(response.watcher).unwrap_or(usize::MAX);
             if let (Some(puts), Some(seen)) =
@@ -649,7 +689,7 @@ impl CallTable {
             (watch.seen.get_mut(place), watch.puts_seen.get_mut(place))
         else {
             self.tally
-                .failed(Kind::Event, WRONG_ANSWER, "an event for an unknown watcher");
+                .failed(events, WRONG_ANSWER, "an event for an unknown watcher");
             return;
         };
         for event in response.events {
@@ -660,14 +700,16 @@ impl CallTable {
                     "an event of revision {} after one of {}",
                     event.modified, seen.0
                 );
-                self.tally.failed(Kind::Event, WRONG_ANSWER, &why);
+                self.tally.failed(events, WRONG_ANSWER, &why);
             }
             *seen = now_seen;
             self.events += 1;
             if event.deleted {
-                let end_ns = self.requests.ended(event.key);
+                let end_ns = self.requests.ended(events.load, event.key);
                 if let Some(end_ns) = end_ns.filter(|end_ns| self.window.holds(*end_ns)) {
-                    self.tally.done(Kind::Expiry, now_ns.saturating_sub(end_ns));
+                    let kind = Kind::Expiry;
+                    self.tally
+                        .done(PrefixKind { kind, ..events }, now_ns.saturating_sub(end_ns));
                 }
                 continue;
             }
@@ -675,7 +717,7 @@ impl CallTable {
             let start_ns = stamped_start_ns(event.value).unwrap_or(u64::MAX);
             if self.window.holds(start_ns) && now_ns >= start_ns {
                 self.last_counted_ns = now_ns;
-                self.tally.done(Kind::Event, now_ns - start_ns);
+                self.tally.done(events, now_ns - start_ns);
             }
         }
     }
@@ -721,7 +763,7 @@ fn code_name(code: u32) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workload::{KeyOrder, KeySpec, Revisions, ValueSpec, WorkloadSpec};
+    use crate::workload::{KeyOrder, KeySpec, PrefixLoad, Revisions, ValueSpec};
     use kontiki_harness::messages as pb;
     use prost::Message as _;
 
@@ -734,14 +776,16 @@ mod tests {
             prefix: "k/".into(),
             order: KeyOrder::Sequential,
         };
-        let spec = WorkloadSpec {
+        let spec = PrefixLoad {
             watchers: 3,
             watched_keys: KEYS,
-            ..WorkloadSpec::new(vec![(Kind::Put, 1)], keys, ValueSpec::equal(16), 1)
+            ..PrefixLoad::new(vec![(Kind::Put, 1.0)], keys, ValueSpec::equal(16), 1)
         };
-        let expected = Arc::new(ExpectedEvents::new(KEYS, 1));
+        let revisions = [Revisions::new(&spec)];
+        let spec = spec.into();
+        let expected = Arc::new(ExpectedEvents::new(&spec, 1));
         let mut calls = CallTable::new(
-            RequestGenerator::new(&spec, 0, 1, Revisions::new(&spec)),
+            RequestGenerator::new(&spec, 0, 1, &revisions),
             1,
             expected,
             None,
@@ -772,7 +816,7 @@ mod tests {
     fn watchers(calls: &mut CallTable) -> u64 {
         let token = calls.open_watch(0, 3);
         for watcher in 0..3 {
-            calls.watch_asked(token, watcher, &[]);
+            calls.watch_asked(token, (0, watcher), &[]);
             let created = pb::WatchResponse {
                 watch_id: watcher as i64,
                 created: true,
@@ -808,7 +852,7 @@ mod tests {
     fn missing(calls: &mut CallTable) -> u64 {
         calls.miss_events(SECOND_NS);
         let sample = calls.tally.hand_over(0);
-        let events = sample.kinds.iter().find(|(kind, _)| *kind == Kind::Event);
+        let events = sample.kinds.iter().find(|(it, _)| it.kind == Kind::Event);
         let error = events.and_then(|(_, counted)| counted.errors.get("event missing"));
         error.map_or(0, |error| error.count)
     }
@@ -824,7 +868,7 @@ mod tests {
         calls.handle(0, Event::Ended(token, End::Ok), 600);
         let parts = calls.parts.expect("it was set");
         let all = [
-            &calls.tally.of(Kind::Put).latency,
+            &calls.tally.of(asked.operation).latency,
             &parts.lateness,
             &parts.service,
         ];
@@ -843,7 +887,15 @@ mod tests {
             calls.handle(0, Event::Message(token, &answer), answered_ns);
             calls.handle(0, Event::Ended(token, End::Ok), answered_ns);
             let sample = calls.tally.hand_over(0);
-            let [(Kind::Put, counted)] = &sample.kinds[..] else {
+            let [
+                (
+                    PrefixKind {
+                        kind: Kind::Put, ..
+                    },
+                    counted,
+                ),
+            ] = &sample.kinds[..]
+            else {
                 panic!("puts only: {sample:?}");
             };
             let errors = counted.errors.get(TIMEOUT).map_or(0, |error| error.count);

@@ -77,7 +77,7 @@ pub(super) fn check(spec: &RunSpec, found: &Survey) -> Result<(), RunError> {
 pub(crate) fn check_compaction(spec: &RunSpec, found: &Survey, flag: &str) -> Result<(), RunError> {
     let member = &found.up[0];
     let shard = compact(&member.endpoint, &spec.access, 0)
-        .and_then(|()| member.prefix_shard(&spec.access, &spec.workload.keys.prefix, PATIENCE));
+        .and_then(|()| member.prefix_shard(&spec.access, &spec.workload.prefix, PATIENCE));
     Err(RunError::Preparation(match shard {
         Ok(None) => return Ok(()),
         Ok(Some(shard)) => format!(

@@ -5,13 +5,20 @@
 
 use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
 
+use crate::workload::WorkloadSpec;
+
 #[derive(Debug)]
 pub(super) struct ExpectedEvents {
+    loads: Vec<Watched>,
+    /// Number of threads with puts in flight.
+    loading: AtomicUsize,
+}
+
+#[derive(Debug)]
+struct Watched {
     /// Puts of each watched key. One place if every watcher watches all keys.
     keys: Vec<Acknowledged>,
     whole: bool,
-    /// Number of threads with puts in flight.
-    loading: AtomicUsize,
 }
 
 #[derive(Debug, Default)]
@@ -21,30 +28,26 @@ struct Acknowledged {
 }
 
 impl ExpectedEvents {
-    /// Creates places for `watched_keys` keys; zero if every watcher watches all keys.
-    pub(super) fn new(watched_keys: u64, worker_count: usize) -> ExpectedEvents {
-        let mut keys = Vec::new();
-        keys.resize_with(watched_keys.max(1) as usize, Acknowledged::default);
+    pub(super) fn new(workload: &WorkloadSpec, worker_count: usize) -> ExpectedEvents {
+        let loads = workload.loads.iter().map(|load| Watched {
+            keys: Vec::from_iter((0..load.watched_keys.max(1)).map(|_| Acknowledged::default())),
+            whole: load.watched_keys == 0,
+        });
         ExpectedEvents {
-            keys,
-            whole: watched_keys == 0,
+            loads: loads.collect(),
             loading: AtomicUsize::new(worker_count),
         }
     }
 
-    /// Returns the place of a watcher's keys. Watchers, numbered over all threads, take the keys in turn.
-    pub(super) fn place(&self, watcher: u64) -> usize {
-        (watcher % self.keys.len() as u64) as usize
-    }
-
     /// Counts an acknowledged put.
-    pub(super) fn acknowledged(&self, key: i64, revision: i64) {
-        let place = match self.whole {
+    pub(super) fn acknowledged(&self, load: usize, key: i64, revision: i64) {
+        let Watched { keys, whole } = &self.loads[load];
+        let place = match whole {
             true => 0,
             false => usize::try_from(key).unwrap_or(usize::MAX),
         };
         // Other keys have no watchers.
-        if let Some(key) = self.keys.get(place) {
+        if let Some(key) = keys.get(place) {
             key.puts.fetch_add(1, Ordering::Relaxed);
             key.newest.fetch_max(revision, Ordering::Relaxed);
         }
@@ -60,9 +63,11 @@ impl ExpectedEvents {
         self.loading.load(Ordering::Acquire) == 0
     }
 
-    /// Returns the number of events that a watcher at `place` misses after `events` events, the last one of `revision`.
-    pub(super) fn missing(&self, place: usize, events: u64, revision: i64) -> u64 {
-        let key = &self.keys[place];
+    /// Returns the number of events that a watcher of a load misses after `events` events, the last one of `revision`.
+    pub(super) fn missing(&self, (load, watcher): (usize, u64), events: u64, revision: i64) -> u64 {
+        // Watchers take the keys in turn.
+        let keys = &self.loads[load].keys;
+        let key = &keys[watcher as usize % keys.len()];
         // Unanswered puts and other clients cause further events, so the revision decides first.
         let behind = revision < key.newest.load(Ordering::Relaxed);
         let puts = key.puts.load(Ordering::Relaxed);

@@ -131,7 +131,11 @@ pub struct RunSpec {
 
 impl RunSpec {
     /// Creates the plan of a load on servers of this program: one thread without warm-up, record or output.
-    pub fn new(endpoints: Vec<Endpoint>, workload: WorkloadSpec, shape: Shape) -> RunSpec {
+    pub fn new(
+        endpoints: Vec<Endpoint>,
+        workload: impl Into<WorkloadSpec>,
+        shape: Shape,
+    ) -> RunSpec {
         RunSpec {
             label: String::new(),
             endpoints,
@@ -141,7 +145,7 @@ impl RunSpec {
             reads_metrics: false,
             spares_quota: false,
             leader_only: false,
-            workload,
+            workload: workload.into(),
             shape,
             connections: 10,
             threads: 1,
@@ -167,10 +171,11 @@ impl RunSpec {
     /// operations, so it ends with its keys.
     fn with_keys_to_delete(&self) -> RunSpec {
         let mut spec = self.clone();
-        if !spec.workload.only_deletes() {
-            return spec;
-        }
-        let keys = &mut spec.workload.keys.count;
+        let load = match &mut spec.workload.loads[..] {
+            [load] if load.only_deletes() => load,
+            _ => return spec,
+        };
+        let keys = &mut load.keys.count;
         let deletions = match (spec.operations_max, spec.shape) {
             (Some(total), _) => total,
             (None, Shape::Open { rate, poisson, .. }) => {
@@ -187,7 +192,7 @@ impl RunSpec {
                 *keys
             }
         };
-        if self.workload.fill {
+        if load.fill {
             *keys = deletions.min(KEYS_TO_DELETE_MAX).max(*keys);
         }
         spec
@@ -201,8 +206,9 @@ impl RunSpec {
         }
         step.announces &= is_first;
         // Deletions use up the keys, and swaps learn the revisions from the fill.
-        step.workload.fill &=
-            is_first || self.workload.does(Kind::Delete) || self.workload.does(Kind::Txn);
+        for load in &mut step.workload.loads {
+            load.fill &= is_first || load.does(Kind::Delete) || load.does(Kind::Txn);
+        }
         step
     }
 }
@@ -303,7 +309,7 @@ pub(crate) fn run_told(
     if spec.announces {
         note(format_args!(
             "Target: {found}; keys with the prefix {:?}",
-            spec.workload.keys.prefix
+            spec.workload.prefix
         ));
     }
     for why in &found.down {
@@ -313,7 +319,7 @@ pub(crate) fn run_told(
     let shard = found.shard_of(spec);
     let mut watched = Watched::new(&spec.server_pids)?;
     let places = destinations(spec, &found)?;
-    let is_limited = spec.spares_quota && (spec.workload.fill || spec.workload.writes());
+    let is_limited = spec.spares_quota && (spec.workload.fills() || spec.workload.writes());
     let allowance = is_limited.then(|| Allowance::start(spec, &found));
     let allowance = allowance.transpose()?;
     let epoch = match (&spec.record, &spec.successes) {
@@ -368,7 +374,8 @@ pub(crate) fn run_told(
         result.end_early(why);
     }
     if spec.reports_members {
-        (evidence.shard, evidence.has_serializable_reads) = (shard, spec.workload.serializable);
+        evidence.shard = shard;
+        evidence.has_serializable_reads = spec.workload.loads.iter().any(|load| load.serializable);
         result.tail = Some(evidence.tail(&result.operations));
         let begin_us = (evidence.from_ns / 1_000).cast_signed();
         let end_us = begin_us + result.duration.as_micros() as i64;
@@ -498,7 +505,7 @@ impl Workers {
             begin_ns: from_ns,
             done_ns: 0,
             handed_over: BTreeMap::new(),
-            collector: Collector::default(),
+            collector: Collector::new(&plan.spec.workload),
             endings: Vec::new(),
             result,
             stopped_ns: None,
@@ -746,7 +753,6 @@ fn describe(spec: &RunSpec, connections: usize, thread_count: usize) -> Workload
             format!("{rate:.0}/s at {intervals} intervals")
         }
     };
-    let values = workload.values;
     let to = match spec.leader_only {
         true => "the leader",
         false => "all endpoints",
@@ -758,21 +764,25 @@ fn describe(spec: &RunSpec, connections: usize, thread_count: usize) -> Workload
     if spec.spins {
         facts.add("generator spins", true);
     }
-    facts.add("keys", workload.keys.count);
-    facts.add("bytes of a key", workload.keys.key_bytes());
-    facts.add(
-        "bytes of a value",
-        format!("{} to {}", values.size_min, values.size_max),
-    );
-    facts.add("filled first", workload.fill);
+    if let (None, [load]) = (workload.stated_rate, &workload.loads[..]) {
+        let (size_min, size_max) = (load.values.size_min, load.values.size_max);
+        facts.add("keys", load.keys.count);
+        facts.add("bytes of a key", load.keys.key_bytes());
+        facts.add("bytes of a value", format!("{size_min} to {size_max}"));
+        if load.does(Kind::Range) {
+            facts.add("keys of a range", load.range_keys);
+        }
+    } else {
+        for load in &workload.loads {
+            facts.add(&format!("prefix {}", load.name), load.summary());
+        }
+    }
+    facts.add("filled first", workload.fills());
     facts.add("load goes to", to);
     facts.add("timeout of one operation", format!("{:?}", spec.timeout));
-    facts.add("seed", workload.seed);
-    if workload.does(Kind::Range) {
-        facts.add("keys of a range", workload.range_keys);
-    }
-    if workload.watchers > 0 {
-        facts.add("watchers", workload.watchers);
+    facts.add("seed", workload.loads[0].seed);
+    if workload.watcher_count() > 0 {
+        facts.add("watchers", workload.watcher_count());
     }
     Workload {
         summary: format!(

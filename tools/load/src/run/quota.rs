@@ -81,7 +81,7 @@ struct Space {
 
 impl Gauge {
     pub(crate) fn new(survey: &Survey, access: &Access, workload: WorkloadSpec) -> Gauge {
-        let shard = survey.up[0].prefix_shard(access, &workload.keys.prefix, CALL_TIME_MAX);
+        let shard = survey.up[0].prefix_shard(access, &workload.prefix, CALL_TIME_MAX);
         Gauge {
             survey: survey.clone(),
             access: access.clone(),
@@ -153,13 +153,16 @@ impl Space {
         if self.quota_bytes <= 0.0 {
             return u64::MAX;
         }
-        let (key_bytes, values) = (workload.keys.key_bytes() as u64, workload.values);
-        let stored = (self.key_count)
-            .unwrap_or(self.size_bytes / (key_bytes + values.size_min as u64) as f64);
-        let deletions =
-            stored.min(workload.keys.count as f64) * (key_bytes + DELETION_BYTES) as f64;
+        let (mut deletions, mut size_max) = (0.0, 0);
+        for load in &workload.loads {
+            let (key_bytes, values) = (load.keys.key_bytes() as u64, load.values);
+            let stored = (self.key_count)
+                .unwrap_or(self.size_bytes / (key_bytes + values.size_min as u64) as f64);
+            deletions += stored.min(load.keys.count as f64) * (key_bytes + DELETION_BYTES) as f64;
+            size_max = size_max.max(key_bytes + values.size_max as u64);
+        }
         let free_bytes = self.quota_bytes * USABLE_SHARE - self.size_bytes - deletions;
-        free_bytes as u64 / put_bytes(self.program, key_bytes + values.size_max as u64)
+        free_bytes as u64 / put_bytes(self.program, size_max)
     }
 }
 
@@ -190,7 +193,9 @@ impl Allowance {
     pub(super) fn start(spec: &RunSpec, found: &Survey) -> Result<Allowance, RunError> {
         let generators = spec.place.1 as u64;
         let mut workload = spec.workload.clone();
-        workload.keys.count = workload.keys.count.saturating_mul(generators);
+        for load in &mut workload.loads {
+            load.keys.count = load.keys.count.saturating_mul(generators);
+        }
         let gauge = Gauge::new(found, &spec.access, workload);
         // Each other generator may still have the share of an earlier, larger reading.
         let parts = 2 * generators - 1;
@@ -278,6 +283,7 @@ impl Counts {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::workload::PrefixLoad;
 
     /// Goal: only the shard of the keys counts, and their deletion has room.
     #[test]
@@ -291,7 +297,7 @@ mod tests {
         );
         let writes = |shard, keys| {
             let space = Space::of_metrics(&page, shard).expect("all series");
-            space.writes(&WorkloadSpec::puts("k", keys, 648, 1))
+            space.writes(&PrefixLoad::puts("k", keys, 648, 1).into())
         };
         assert_eq!(writes(None, 1), 0);
         assert_eq!((writes(Some("1"), 1), writes(Some("1"), 1_000)), (89, 79));
@@ -306,7 +312,7 @@ mod tests {
                 db_size_quota,
                 ..StatusResponse::default()
             };
-            Space::of_status(&status).writes(&WorkloadSpec::puts("k", 1, 396, 1))
+            Space::of_status(&status).writes(&PrefixLoad::puts("k", 1, 396, 1).into())
         };
         assert_eq!((writes(5_000, 100_000), writes(2_100_000_000, 0)), (89, 0));
         assert_eq!([writes(3 << 30, 0), writes(1, -1)], [u64::MAX; 2]);

@@ -137,7 +137,7 @@ fn step_figures(operations: &[OpResult]) -> (u64, Latency) {
     let follows = [Kind::Event.name(), Kind::Expiry.name()];
     let requests = operations
         .iter()
-        .filter(|operation| !follows.contains(&operation.name.as_str()));
+        .filter(|operation| !follows.contains(&Kind::name_in(&operation.name)));
     let slowest = operations
         .iter()
         .map(|operation| &operation.latency)
@@ -165,7 +165,7 @@ mod tests {
     use super::*;
     use crate::result::GeneratorFault;
     use crate::shape::Shape;
-    use crate::workload::WorkloadSpec;
+    use crate::workload::PrefixLoad;
 
     /// Goal: a search repeats a rate once after a late generator, and ends at any other fault of one.
     #[test]
@@ -181,7 +181,7 @@ mod tests {
             let mut rates = Vec::new();
             let measure = |rate, order| {
                 assert_eq!(order == RateOrder::First, rate < 200.0);
-                let workload = WorkloadSpec::puts("k", 1, 1, 1);
+                let workload = PrefixLoad::puts("k", 1, 1, 1);
                 let spec = RunSpec::new(Vec::new(), workload, Shape::steady(rate));
                 let (mut run, mut puts) = (RunResult::begin(""), OpResult::new(Kind::Put.name()));
                 (0..rate as u64).for_each(|_| puts.latency.record_ns(1_000));

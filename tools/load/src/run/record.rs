@@ -88,7 +88,7 @@ pub(super) fn start(
         spec.access
             .call::<RangeResponse>(endpoint, Method::Range, &request, spec.timeout)
     };
-    let prefix = &spec.workload.keys.prefix;
+    let prefix = &spec.workload.prefix;
     // Records with different prefixes can be checked together only if each begins with all keys.
     let state = match read(b"\0", b"\0") {
         Err(CallError::Refused {
@@ -128,7 +128,7 @@ fn check_leases(spec: &RunSpec, member: &Reached) -> Result<(), RunError> {
         return Ok(());
     }
     Err(RunError::Preparation(
-        match member.prefix_shard(&spec.access, &workload.keys.prefix, spec.timeout) {
+        match member.prefix_shard(&spec.access, &workload.prefix, spec.timeout) {
             Ok(None) => return Ok(()),
             Ok(Some(_)) => "--record with leases needs a --prefix in the root shard".to_owned(),
             Err(error) => format!("cannot list the shards: {error}"),

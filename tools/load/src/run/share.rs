@@ -1,6 +1,7 @@
 //! Division of a run among generators on several hosts.
 //!
-//! Each has keys of its own, because a generator checks the responses against what it has written itself.
+//! Each has keys of its own, because a generator checks the responses against what it has written itself, and
+//! measures the delay of events by its own clock.
 
 use super::spread::share;
 use super::{RunSpec, describe};
@@ -22,11 +23,19 @@ impl RunSpec {
                 (*rate, *in_flight_max) = (*rate / count as f64, own(*in_flight_max));
             }
         }
-        let workload = &mut spec.workload;
-        // With digits, `clean` finds the keys of all generators.
-        workload.keys.prefix += &format!("{number:02}");
-        workload.keys.count = own(workload.keys.count as usize) as u64;
-        workload.seed = workload.seed.wrapping_add((number as u64) << 32);
+        for load in &mut spec.workload.loads {
+            // With digits, `clean` finds the keys of all generators.
+            load.keys.prefix += &format!("{number:02}");
+            load.keys.count = own(load.keys.count as usize) as u64;
+            load.leases = own(load.leases as usize) as u64;
+            load.seed = load.seed.wrapping_add((number as u64) << 32);
+            // Each put keeps its number of events. So a watcher of all keys exists in every generator.
+            if load.watched_keys > 0 {
+                let watched_keys = own(load.watched_keys as usize) as u64;
+                load.watchers = (load.watchers * watched_keys).div_ceil(load.watched_keys);
+                load.watched_keys = watched_keys;
+            }
+        }
         RunSpec {
             place: (number, count),
             connections: own(self.connections),

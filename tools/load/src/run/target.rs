@@ -185,11 +185,7 @@ impl Survey {
             .first()
             .filter(|_| self.target.program == "kontiki")?;
         let shard = first
-            .prefix_shard(
-                &spec.access,
-                &spec.workload.keys.prefix,
-                spec.connect_timeout,
-            )
+            .prefix_shard(&spec.access, &spec.workload.prefix, spec.connect_timeout)
             .ok()?;
         Some(shard.map_or(0, |shard| shard.id))
     }

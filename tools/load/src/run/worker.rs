@@ -57,7 +57,8 @@ pub(super) struct Plan {
     pub(super) edges: Edges,
     /// Events that the watchers of all threads must still see.
     expected: Arc<ExpectedEvents>,
-    revisions: Revisions,
+    /// One for each load.
+    revisions: Vec<Revisions>,
     /// `None` if the quota does not limit the run.
     allowance: Option<Allowance>,
 }
@@ -71,7 +72,7 @@ impl Plan {
     ) -> Plan {
         let connections = spec.connections.max(1);
         let worker_count = spec.threads.clamp(1, connections);
-        let expected = ExpectedEvents::new(spec.workload.watched_keys, worker_count);
+        let expected = ExpectedEvents::new(&spec.workload, worker_count);
         Plan {
             spec: spec.clone(),
             connections,
@@ -80,7 +81,7 @@ impl Plan {
             epoch,
             edges: Edges::new(),
             expected: Arc::new(expected),
-            revisions: Revisions::new(&spec.workload),
+            revisions: spec.workload.loads.iter().map(Revisions::new).collect(),
             allowance,
         }
     }
@@ -205,7 +206,7 @@ impl Worker {
             &spec.workload,
             number as u64,
             plan.worker_count as u64,
-            plan.revisions.clone(),
+            &plan.revisions,
         );
         let mut calls = CallTable::new(requests, links.len(), Arc::clone(&plan.expected), recorder);
         calls.successes.clone_from(&spec.successes);
@@ -252,14 +253,14 @@ impl Worker {
             })?;
             reached = up_count(self);
         }
-        if self.plan.spec.workload.fill || self.plan.spec.workload.does(Kind::Renew) {
+        if self.plan.spec.workload.fills() || self.plan.spec.workload.does(Kind::Renew) {
             self.calls.filling = true;
             let filled = |worker: &Worker| worker.filled && worker.calls.open_count == 0;
             let outcome = self.drive_until(Phase::Fill, Duration::MAX, stop, filled);
             self.calls.filling = false;
             outcome.map_err(|why| format!("preparing keys and leases: {why}"))?;
         }
-        if self.plan.spec.workload.watchers > 0 {
+        if self.plan.spec.workload.watcher_count() > 0 {
             for link in 0..self.links.len() {
                 self.open_watches(link);
             }
@@ -402,7 +403,7 @@ impl Worker {
                 continue;
             }
             self.tell_end();
-            if stop.load(Ordering::Relaxed) || self.plan.spec.workload.watchers == 0 {
+            if stop.load(Ordering::Relaxed) || self.plan.spec.workload.watcher_count() == 0 {
                 break;
             }
             if !self.plan.expected.is_complete() {
@@ -631,8 +632,8 @@ impl Worker {
             if now_ns - start_ns > self.plan.spec.timeout.as_nanos() as u64 {
                 // The operation expired before it could be sent.
                 self.operations_left -= 1;
-                let kind = self.calls.requests.unsent();
-                self.calls.never_sent(kind, start_ns..now_ns);
+                let operation = self.calls.requests.unsent();
+                self.calls.never_sent(operation, start_ns..now_ns);
                 schedule.advance();
                 continue;
             }
@@ -676,11 +677,15 @@ impl Worker {
         let token = self
             .calls
             .open(asked, &self.request, number, start_ns, now_ns..expires_ns);
-        if let Some(allowance) = self.allowance.as_mut().filter(|_| asked.kind.writes()) {
+        if let Some(allowance) = self
+            .allowance
+            .as_mut()
+            .filter(|_| asked.operation.kind.writes())
+        {
             allowance.add_started();
         }
         let connection = &mut self.links[number].connection;
-        if asked.kind == Kind::Renew {
+        if asked.operation.kind == Kind::Renew {
             let renewals = &mut self.calls.renewals[number];
             match renewals.stream {
                 Some(stream) => connection.send(stream, &self.request),
@@ -723,14 +728,15 @@ impl Worker {
         let spec = &self.plan.spec.workload;
         let (worker, worker_count) = (self.number, self.plan.worker_count);
         // Each thread needs its share: it sees its leases expire only through its own watcher.
-        let of_thread = share(spec.watchers as usize, worker, worker_count);
+        let of_thread = share(spec.watcher_count() as usize, worker, worker_count);
         // Watchers, numbered over all connections, take the keys in turn.
         let mut watchers = self
             .spread()
             .items_of(number, of_thread)
-            .map(|item| item * worker_count + worker);
+            .map(|item| spec.watcher((item * worker_count + worker) as u64));
         let own = watchers.len();
-        let streams = (spec.watch_streams as usize).clamp(1, own.max(1));
+        let streams = spec.loads.iter().map(|load| load.watch_streams).max();
+        let streams = (streams.unwrap_or(1) as usize).clamp(1, own.max(1));
         for stream in 0..streams {
             let wanted = share(own, stream, streams);
             if wanted == 0 {
@@ -741,8 +747,8 @@ impl Worker {
             let mut on = None;
             for next in watchers.by_ref().take(wanted) {
                 self.request.clear();
-                self.calls.requests.watch(next as u64, &mut self.request);
-                self.calls.watch_asked(token, next as u64, &self.request);
+                self.calls.requests.watch(next, &mut self.request);
+                self.calls.watch_asked(token, next, &self.request);
                 match on {
                     Some(stream) => connection.send(stream, &self.request),
                     None => match connection.start(Method::Watch, &self.request, false, token) {

@@ -25,7 +25,7 @@ use crate::progress::Progress;
 use crate::report::{Block, Facts, Report};
 use crate::run::{RunSpec, SUCCEEDED_ALL, run, whole_ns};
 use crate::shape::Shape;
-use crate::workload::WorkloadSpec;
+use crate::workload::PrefixLoad;
 
 /// Limit of rounds.
 const ROUNDS_MAX: u32 = 1_000;
@@ -380,7 +380,7 @@ impl Spec {
             Some(in_flight) => Shape::Closed { in_flight },
         };
         let seed = self.setup.seed.wrapping_add(u64::from(round));
-        let workload = WorkloadSpec::puts("kontiki-load/slow/", KEYS, self.setup.value_size, seed);
+        let workload = PrefixLoad::puts("kontiki-load/slow/", KEYS, self.setup.value_size, seed);
         RunSpec {
             connections: CONNECTIONS.min(self.in_flight.unwrap_or(CONNECTIONS)),
             warm_up: self.warm_up,

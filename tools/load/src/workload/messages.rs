@@ -53,10 +53,11 @@ pub(crate) fn swap(key: &[u8], value: &[u8], revision: i64) -> TxnRequest {
 }
 
 /// Returns a request for a watcher of `[key, end)`, or of `key` alone if `end` is empty.
-pub(crate) fn watch(key: &[u8], end: &[u8]) -> WatchRequest {
+pub(crate) fn watch(key: &[u8], end: &[u8], prev_kv: bool) -> WatchRequest {
     let create = WatchCreateRequest {
         key: Bytes::copy_from_slice(key),
         range_end: Bytes::copy_from_slice(end),
+        prev_kv,
         ..WatchCreateRequest::default()
     };
     WatchRequest {
@@ -94,6 +95,18 @@ pub(crate) struct Answer {
     pub(crate) lease: i64,
     /// Time to live of the lease; zero if it does not exist.
     pub(crate) ttl_seconds: i64,
+}
+
+impl Answer {
+    /// Returns whether the operation has made a revision.
+    pub(crate) fn has_written(&self, kind: Kind) -> bool {
+        match kind {
+            Kind::Put | Kind::Create => true,
+            Kind::Txn => self.succeeded,
+            Kind::Delete => self.count > 0,
+            _ => false,
+        }
+    }
 }
 
 /// Decodes the response to an operation; `None` if it is malformed.

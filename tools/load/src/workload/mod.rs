@@ -1,9 +1,10 @@
 //! Choice and bytes of the requests.
 //!
-//! A [`WorkloadSpec`] is the load that the command line asks for. A `RequestGenerator` writes the requests of one
+//! A [`WorkloadSpec`] is the load that a file or the command line asks for. A `RequestGenerator` writes the requests of one
 //! thread and checks the responses. Deterministic: the same seed writes the same requests. Must never use a clock or a
 //! socket.
 
+mod generator;
 mod keys;
 pub(crate) mod messages;
 mod proto;
@@ -18,8 +19,8 @@ use serde::{Deserialize, Serialize};
 pub use keys::{KeyOrder, KeySpec};
 pub use values::ValueSpec;
 
+pub(crate) use generator::{Effect, RequestGenerator, RequestInfo};
 pub(crate) use keys::{KEY_BYTES, PREFIX_DEFAULT, own_prefix};
-pub(crate) use requests::{Effect, RequestGenerator, RequestInfo};
 pub(crate) use revisions::Revisions;
 pub(crate) use values::{STAMP_BYTES, stamped_start_ns};
 
@@ -46,11 +47,20 @@ pub enum Kind {
     Event,
     /// Deletion of a key at the end of its lease. Its latency is the delay after the promised time.
     Expiry,
+    /// Put of a new key.
+    Create,
+}
+
+/// Kind of operation at one prefix, which is named by its index in the workload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct PrefixKind {
+    pub(crate) load: usize,
+    pub(crate) kind: Kind,
 }
 
 impl Kind {
     /// All kinds. The number of a kind is its index here.
-    pub const ALL: [Kind; 10] = [
+    pub const ALL: [Kind; 11] = [
         Kind::Put,
         Kind::Get,
         Kind::Range,
@@ -61,6 +71,7 @@ impl Kind {
         Kind::Revoke,
         Kind::Event,
         Kind::Expiry,
+        Kind::Create,
     ];
 
     /// Returns whether such a request takes space.
@@ -80,7 +91,21 @@ impl Kind {
             Kind::Revoke => "lease revoke",
             Kind::Event => "watch event",
             Kind::Expiry => "lease expiry",
+            Kind::Create => "create",
         }
+    }
+
+    /// Returns the name of this kind in the results of a prefix, such as `put of /app/`.
+    pub(crate) fn name_at(self, prefix: &str) -> String {
+        match prefix {
+            "" => self.name().to_owned(),
+            _ => format!("{self} of {prefix}"),
+        }
+    }
+
+    /// Returns the name of the kind in a name of [`Kind::name_at`].
+    pub(crate) fn name_in(name: &str) -> &str {
+        name.split_once(" of ").map_or(name, |(kind, _)| kind)
     }
 }
 
@@ -91,17 +116,95 @@ impl fmt::Display for Kind {
 }
 
 /// Operations of a Kubernetes API server, with weights in percent: guarded updates, reads, lists, renewals.
-pub const KUBE_MIX: [(Kind, u32); 4] = [
-    (Kind::Txn, 60),
-    (Kind::Get, 20),
-    (Kind::Range, 5),
-    (Kind::Renew, 15),
+pub const KUBE_MIX: [(Kind, f64); 4] = [
+    (Kind::Txn, 60.0),
+    (Kind::Get, 20.0),
+    (Kind::Range, 5.0),
+    (Kind::Renew, 15.0),
 ];
 
+/// Loads that run together. Each has keys of its own.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct WorkloadSpec {
-    /// Kinds of operations with their weights; never empty.
-    pub mix: Vec<(Kind, u32)>,
+    /// Prefix of the keys of all loads.
+    pub prefix: String,
+    /// At least one of them has operations.
+    pub loads: Vec<PrefixLoad>,
+    /// Operations per second that the file states. `None` for a load of the command line.
+    pub stated_rate: Option<f64>,
+}
+
+impl From<PrefixLoad> for WorkloadSpec {
+    fn from(load: PrefixLoad) -> WorkloadSpec {
+        WorkloadSpec {
+            prefix: load.keys.prefix.clone(),
+            loads: vec![load],
+            stated_rate: None,
+        }
+    }
+}
+
+impl WorkloadSpec {
+    /// Returns the operations of all loads with their weights.
+    pub(crate) fn mix(&self) -> impl Iterator<Item = (PrefixKind, f64)> {
+        self.loads.iter().enumerate().flat_map(|(load, spec)| {
+            (spec.mix.iter()).map(move |&(kind, weight)| (PrefixKind { load, kind }, weight))
+        })
+    }
+
+    pub(crate) fn weight_sum(&self) -> f64 {
+        self.mix().map(|(_, weight)| weight).sum()
+    }
+
+    pub fn does(&self, kind: Kind) -> bool {
+        self.loads.iter().any(|load| load.does(kind))
+    }
+
+    /// Returns whether the operations take space, beside the fill.
+    pub(crate) fn writes(&self) -> bool {
+        self.mix().any(|(operation, _)| operation.kind.writes())
+    }
+
+    pub(crate) fn fills(&self) -> bool {
+        self.loads.iter().any(|load| load.fill)
+    }
+
+    pub(crate) fn watcher_count(&self) -> u64 {
+        self.loads.iter().map(|load| load.watchers).sum()
+    }
+
+    /// Returns the load of a watcher that is numbered over all loads, and its number in that load.
+    pub(crate) fn watcher(&self, mut number: u64) -> (usize, u64) {
+        let mut load = 0;
+        while number >= self.loads[load].watchers {
+            number -= self.loads[load].watchers;
+            load += 1;
+        }
+        (load, number)
+    }
+
+    /// Returns a short description. Saved results are matched by it, so it differs if any load does.
+    pub fn summary(&self) -> String {
+        if self.stated_rate.is_none() {
+            return self.loads[0].summary();
+        }
+        let loads = self.loads.iter();
+        let texts = String::from_iter(loads.clone().map(|it| it.name.clone() + &it.summary()));
+        let keys = counted(loads.map(|load| load.keys.count).sum(), "key");
+        format!(
+            "workload {:08x} with {keys}",
+            crc_fast::crc32_iscsi(texts.as_bytes())
+        )
+    }
+}
+
+/// Keys, operations, watchers and leases of one prefix.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct PrefixLoad {
+    /// Prefix that the load imitates, for the results. Empty for a load of the command line.
+    pub name: String,
+    /// Kinds of operations with their weights, which are above zero.
+    pub mix: Vec<(Kind, f64)>,
     pub keys: KeySpec,
     pub values: ValueSpec,
     /// Whether reads are serializable.
@@ -112,7 +215,9 @@ pub struct WorkloadSpec {
     pub fill: bool,
     /// Number of open watchers, over all connections.
     pub watchers: u64,
-    /// Watch streams of one connection.
+    /// Whether events include `prev_kv`.
+    pub previous_values: bool,
+    /// Watch streams of one connection. The highest number of all loads applies.
     pub watch_streams: u64,
     /// Number of watched keys, the first ones of the key space. Zero: every watcher watches the whole key space.
     pub watched_keys: u64,
@@ -122,10 +227,11 @@ pub struct WorkloadSpec {
     pub seed: u64,
 }
 
-impl WorkloadSpec {
+impl PrefixLoad {
     /// Creates a workload without fill, watchers or leases.
-    pub fn new(mix: Vec<(Kind, u32)>, keys: KeySpec, values: ValueSpec, seed: u64) -> WorkloadSpec {
-        WorkloadSpec {
+    pub fn new(mix: Vec<(Kind, f64)>, keys: KeySpec, values: ValueSpec, seed: u64) -> PrefixLoad {
+        PrefixLoad {
+            name: String::new(),
             mix,
             keys,
             values,
@@ -133,6 +239,7 @@ impl WorkloadSpec {
             range_keys: 100,
             fill: false,
             watchers: 0,
+            previous_values: false,
             watch_streams: 1,
             watched_keys: 0,
             leases: 1,
@@ -142,24 +249,24 @@ impl WorkloadSpec {
     }
 
     /// Creates a workload of puts to uniformly chosen keys.
-    pub fn puts(prefix: &str, keys: u64, value_bytes: usize, seed: u64) -> WorkloadSpec {
+    pub fn puts(prefix: &str, keys: u64, value_bytes: usize, seed: u64) -> PrefixLoad {
         let (keys, values) = (
             KeySpec::uniform(prefix, keys),
             ValueSpec::equal(value_bytes),
         );
-        WorkloadSpec::new(vec![(Kind::Put, 1)], keys, values, seed)
+        PrefixLoad::new(vec![(Kind::Put, 1.0)], keys, values, seed)
     }
 
     /// Returns whether `kind` is among the operations.
     pub fn does(&self, kind: Kind) -> bool {
-        self.mix
-            .iter()
-            .any(|(other, weight)| *other == kind && *weight > 0)
+        self.weight(kind) > 0.0
     }
 
-    /// Returns whether the operations take space, beside the fill.
-    pub(crate) fn writes(&self) -> bool {
-        self.mix.iter().any(|(kind, _)| kind.writes())
+    /// Returns whether the operations expect that the keys exist.
+    pub(crate) fn needs_keys(&self) -> bool {
+        [Kind::Get, Kind::Range, Kind::Txn, Kind::Delete]
+            .into_iter()
+            .any(|kind| self.does(kind))
     }
 
     /// Returns whether all operations are deletions. Each key is then chosen once.
@@ -167,11 +274,9 @@ impl WorkloadSpec {
         matches!(self.mix[..], [(Kind::Delete, _)])
     }
 
-    /// Returns the share of the operations that are of `kind`.
-    pub(crate) fn share(&self, kind: Kind) -> f64 {
-        let weight = |(_, weight): &(Kind, u32)| f64::from(*weight);
+    pub(crate) fn weight(&self, kind: Kind) -> f64 {
         let own = self.mix.iter().find(|(other, _)| *other == kind);
-        own.map_or(0.0, weight) / self.mix.iter().map(weight).sum::<f64>()
+        own.map_or(0.0, |(_, weight)| *weight)
     }
 
     /// Returns a short description: `put 20 : get 80, 100000 keys (uniform), 256 B values`.
@@ -209,6 +314,10 @@ impl WorkloadSpec {
             self.mix_text(),
             counted(self.keys.count, "key")
         );
+        if self.values.changed < 1.0 || self.values.compression > 1.0 {
+            let (percent, factor) = (100.0 * self.values.changed, self.values.compression);
+            summary += &format!(" that compress {factor}x and change by {percent:.1} %");
+        }
         if self.does(Kind::Range) {
             summary += &format!(", ranges of {}", counted(self.range_keys, "key"));
         }
@@ -219,12 +328,15 @@ impl WorkloadSpec {
             };
             summary += &format!(", {} {watched}", counted(self.watchers, "watcher"));
         }
+        if self.previous_values {
+            summary += " with previous values";
+        }
         summary
     }
 
     fn mix_text(&self) -> String {
-        let alone = self.mix.len() == 1;
-        let part = |(kind, weight): &(Kind, u32)| match alone {
+        let alone = self.mix.len() == 1 && self.name.is_empty();
+        let part = |(kind, weight): &(Kind, f64)| match alone {
             true => kind.to_string(),
             false => format!("{kind} {weight}"),
         };

@@ -1,4 +1,4 @@
-//! Writer of one thread's requests, and check of the responses.
+//! Requests of one thread to the keys and leases of one prefix, and the check of what their responses contain.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,45 +12,27 @@ use crate::wire::Method;
 use super::keys::{KeyPicker, scattered, write_key};
 use super::messages::{self, Answer, prefix_end};
 use super::values::ValueMaker;
-use super::{KeyOrder, Kind, Revisions, WorkloadSpec};
+use super::{Effect, KeyOrder, Kind, PrefixKind, PrefixLoad, RequestInfo, Revisions};
 
-/// Number of remembered revisions, to find one that was given twice.
-const REVISIONS_REMEMBERED: usize = 1 << 16;
+/// Limit of created keys that wait for their deletion. Further ones stay.
+const CREATED_MAX: usize = 1 << 20;
 
-/// Facts about a written request that its response is checked against.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct RequestInfo {
-    pub(crate) kind: Kind,
-    pub(crate) method: Method,
-    /// Number of the key, or the lease.
-    pub(crate) subject: i64,
-    /// Highest revision that was acknowledged before the request.
-    pub(crate) floor: i64,
-}
-
-/// Effect of an operation with a correct response.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Effect {
-    Done,
-    /// A read or a deletion found no key.
-    Miss,
-    /// A compare-and-swap found another revision.
-    Conflict,
-}
-
-/// Generator of one thread.
 #[derive(Debug)]
-pub(crate) struct RequestGenerator {
-    spec: WorkloadSpec,
+pub(super) struct LoadRequests {
+    /// Index of the load in the workload.
+    load: usize,
+    pub(super) spec: PrefixLoad,
     random: fastrand::Rng,
     keys: KeyPicker,
     values: ValueMaker,
     key: Vec<u8>,
     key_end: Vec<u8>,
-    weight_sum: u32,
     modified: Revisions,
     /// Rank of the next key of a load that only deletes.
     next_deleted: u64,
+    /// Keys that this thread has created and not deleted, oldest first, and the next one.
+    created: VecDeque<u64>,
+    next_created: u64,
     /// Number of leases that the preparation has yet to grant.
     leases_to_grant: usize,
     /// Leases, oldest first, and their limit.
@@ -58,31 +40,26 @@ pub(crate) struct RequestGenerator {
     leases_max: usize,
     next_lease: usize,
     /// Leases without a key, and their ends.
-    unkeyed: VecDeque<(i64, u64)>,
+    pub(super) unkeyed: VecDeque<(i64, u64)>,
     /// Keys with a lease, and their ends.
-    ending: BTreeMap<Vec<u8>, u64>,
+    pub(super) ending: BTreeMap<Vec<u8>, u64>,
     next_ending: u64,
-    /// Highest revision in a linearizable response.
-    floor: i64,
-    /// Revision in the last checked response.
-    judged: i64,
-    /// Revisions of writes, each at its own index modulo the length.
-    writes: Vec<i64>,
     /// Next key of the fill, and the step.
     fill: u64,
     worker_count: u64,
-    /// Whether every key exists: filled by this run, and never deleted.
+    /// Whether exactly the filled keys exist.
     all_there: bool,
 }
 
-impl RequestGenerator {
+impl LoadRequests {
     /// Creates the state of one of `worker_count` threads.
-    pub(crate) fn new(
-        spec: &WorkloadSpec,
+    pub(super) fn new(
+        load: usize,
+        spec: &PrefixLoad,
         worker: u64,
         worker_count: u64,
         modified: Revisions,
-    ) -> RequestGenerator {
+    ) -> LoadRequests {
         let random =
             fastrand::Rng::with_seed(spec.seed.wrapping_mul(worker_count).wrapping_add(worker));
         let leases_max = spec
@@ -90,12 +67,11 @@ impl RequestGenerator {
             .saturating_sub(worker)
             .div_ceil(worker_count)
             .max(1) as usize;
-        RequestGenerator {
+        LoadRequests {
             keys: KeyPicker::new(&spec.keys, worker, worker_count),
             values: ValueMaker::new(spec.values, spec.seed, worker),
             key: Vec::new(),
             key_end: Vec::new(),
-            weight_sum: spec.mix.iter().map(|(_, weight)| weight).sum(),
             modified,
             next_deleted: worker,
             leases_to_grant: if spec.does(Kind::Renew) {
@@ -109,38 +85,41 @@ impl RequestGenerator {
             unkeyed: VecDeque::new(),
             ending: BTreeMap::new(),
             next_ending: worker,
-            floor: 0,
-            judged: 0,
-            writes: vec![0; REVISIONS_REMEMBERED],
             fill: worker,
             worker_count,
-            all_there: spec.fill && !spec.does(Kind::Delete),
+            all_there: spec.fill && !spec.does(Kind::Delete) && !spec.does(Kind::Create),
+            created: VecDeque::new(),
+            next_created: spec.keys.count + worker,
+            load,
             spec: spec.clone(),
             random,
         }
     }
 
-    /// Writes the next request of the preparation; `None` at the end. Leases come last, because they expire.
-    pub(crate) fn fill(&mut self, out: &mut Vec<u8>) -> Option<RequestInfo> {
-        out.clear();
-        if !self.spec.fill || self.fill >= self.spec.keys.count {
-            self.leases_to_grant = self.leases_to_grant.checked_sub(1)?;
-            return Some(self.new_lease(out));
-        }
-        let key = self.fill;
+    /// Writes the next put of the preparation; `None` at the end.
+    pub(super) fn fill_key(&mut self, out: &mut Vec<u8>) -> Option<RequestInfo> {
+        let key = Some(self.fill).filter(|key| self.spec.fill && *key < self.spec.keys.count)?;
         self.fill += self.worker_count;
         Some(self.put(key, 0, 0, out))
     }
 
+    /// Writes the next grant of the preparation; `None` at the end.
+    pub(super) fn fill_lease(&mut self, out: &mut Vec<u8>) -> Option<RequestInfo> {
+        self.leases_to_grant = self.leases_to_grant.checked_sub(1)?;
+        Some(self.new_lease(out))
+    }
+
     /// Writes the next request, planned for `start_ns`.
-    pub(crate) fn next(&mut self, start_ns: u64, out: &mut Vec<u8>) -> RequestInfo {
-        out.clear();
-        let kind = self.kind();
+    pub(super) fn next(&mut self, kind: Kind, start_ns: u64, out: &mut Vec<u8>) -> RequestInfo {
         match kind {
             Kind::Grant => return self.grant(out),
             Kind::Renew | Kind::Revoke => return self.use_lease(kind, out),
             Kind::Expiry => return self.hang_on_lease(start_ns, out),
             Kind::Delete if self.spec.only_deletes() => return self.delete_next(out),
+            Kind::Delete if let Some(key) = self.created.pop_front() => {
+                return self.delete(key, out);
+            }
+            Kind::Create => return self.create(start_ns, out),
             _ => {}
         }
         let key = self.keys.next(&mut self.random);
@@ -153,49 +132,26 @@ impl RequestGenerator {
         }
     }
 
-    /// Skips a request that cannot be sent in time, and returns its kind.
-    pub(crate) fn unsent(&mut self) -> Kind {
-        match self.kind() {
-            Kind::Event => Kind::Put,
-            Kind::Expiry if self.unkeyed.is_empty() => Kind::Grant,
-            Kind::Expiry => Kind::Put,
-            kind => kind,
-        }
-    }
-
     /// Writes the request for a watcher, numbered over all threads.
-    pub(crate) fn watch(&mut self, watcher: u64, out: &mut Vec<u8>) {
-        let prefix = &self.spec.keys.prefix;
+    pub(super) fn watch(&mut self, watcher: u64, out: &mut Vec<u8>) {
+        let (prefix, prev_kv) = (&self.spec.keys.prefix, self.spec.previous_values);
         let request = match self.spec.watched_keys {
-            0 => messages::watch(prefix.as_bytes(), &prefix_end(prefix)),
+            0 => messages::watch(prefix.as_bytes(), &prefix_end(prefix), prev_kv),
             keys => {
                 write_key(&mut self.key, &self.spec.keys, watcher % keys);
-                messages::watch(&self.key, &[])
+                messages::watch(&self.key, &[], prev_kv)
             }
         };
         write(out, &request);
     }
 
-    fn kind(&mut self) -> Kind {
-        let [(only, _)] = self.spec.mix[..] else {
-            let mut place = self.random.u32(0..self.weight_sum);
-            for (kind, weight) in &self.spec.mix {
-                if place < *weight {
-                    return *kind;
-                }
-                place -= weight;
-            }
-            return self.spec.mix[0].0;
-        };
-        only
-    }
-
     fn asked(&self, kind: Kind, method: Method, subject: i64) -> RequestInfo {
+        let load = self.load;
         RequestInfo {
-            kind,
+            operation: PrefixKind { load, kind },
             method,
             subject,
-            floor: self.floor,
+            floor: 0,
         }
     }
 
@@ -204,6 +160,16 @@ impl RequestGenerator {
         let value = self.values.next(Some(key), start_ns, &mut self.random);
         write(out, &messages::put(&self.key, value, lease));
         self.asked(Kind::Put, Method::Put, key as i64)
+    }
+
+    /// Puts a key beyond the key space. An earlier run may have left it, but with another document.
+    fn create(&mut self, start_ns: u64, out: &mut Vec<u8>) -> RequestInfo {
+        let key = self.next_created;
+        self.next_created += self.worker_count;
+        write_key(&mut self.key, &self.spec.keys, key);
+        let value = self.values.next(None, start_ns, &mut self.random);
+        write(out, &messages::put(&self.key, value, 0));
+        self.asked(Kind::Create, Method::Put, key as i64)
     }
 
     fn read(&mut self, key: u64, out: &mut Vec<u8>) -> RequestInfo {
@@ -320,92 +286,29 @@ impl RequestGenerator {
         asked
     }
 
-    /// Handles a deletion, and returns the promised end if the key had a lease of this thread.
-    pub(crate) fn ended(&mut self, key: &[u8]) -> Option<u64> {
-        self.ending.remove(key)
-    }
-
-    /// Returns the revision in the last checked response; zero if it was malformed.
-    pub(crate) fn judged_revision(&self) -> i64 {
-        self.judged
-    }
-
-    /// Returns the ends before `until_ns` that were not observed.
-    pub(crate) fn overdue(&self, until_ns: u64) -> impl Iterator<Item = u64> {
-        self.ending
-            .values()
-            .copied()
-            .filter(move |end_ns| *end_ns < until_ns)
-    }
-
-    /// Checks a response that arrived at `at_ns`. The error is the reason of a wrong response.
-    pub(crate) fn judge(
-        &mut self,
-        asked: &RequestInfo,
-        message: &[u8],
-        at_ns: u64,
-    ) -> Result<Effect, String> {
-        let answer = messages::answer(message, asked.kind).ok_or("malformed response")?;
-        self.judged = answer.revision;
-        let wrote = match asked.kind {
-            Kind::Put => true,
-            Kind::Txn => answer.succeeded,
-            Kind::Delete => answer.count > 0,
-            _ => false,
-        };
-        self.judge_revision(asked, &answer, wrote)?;
-        self.judge_content(asked, &answer, at_ns)?;
-        let key = asked.subject as u64;
-        match asked.kind {
-            Kind::Put | Kind::Txn if wrote => self.modified.update(key, answer.revision),
-            Kind::Txn | Kind::Delete => self.modified.update(key, answer.modified),
-            _ => {}
-        }
-        Ok(match asked.kind {
-            Kind::Get | Kind::Range | Kind::Delete if answer.count == 0 => Effect::Miss,
-            Kind::Txn if !wrote => Effect::Conflict,
-            _ => Effect::Done,
-        })
-    }
-
-    fn judge_revision(
+    /// Checks the content of a response that arrived at `at_ns`, and learns from it.
+    pub(super) fn judge(
         &mut self,
         asked: &RequestInfo,
         answer: &Answer,
-        wrote: bool,
-    ) -> Result<(), String> {
-        let revision = answer.revision;
-        if wrote {
-            if revision <= asked.floor {
-                return Err(format!(
-                    "a {} got revision {revision}, although {} was acknowledged before it began",
-                    asked.kind, asked.floor
-                ));
-            }
-            let place = &mut self.writes[revision as usize % REVISIONS_REMEMBERED];
-            if *place == revision {
-                return Err(format!("two writes got revision {revision}"));
-            }
-            *place = revision;
-        } else if self.is_linearizable(asked.kind) && revision < asked.floor {
-            return Err(format!(
-                "a linearizable {} was answered at revision {revision}, although {} was acknowledged before it began",
-                asked.kind, asked.floor
-            ));
-        }
-        if wrote || self.is_linearizable(asked.kind) {
-            self.floor = self.floor.max(revision);
-        }
-        Ok(())
-    }
-
-    fn is_linearizable(&self, kind: Kind) -> bool {
+        at_ns: u64,
+    ) -> Result<Effect, String> {
+        let (kind, key) = (asked.operation.kind, asked.subject as u64);
+        self.judge_content(asked, answer, at_ns)?;
         match kind {
-            Kind::Get | Kind::Range => !self.spec.serializable,
-            Kind::Txn | Kind::Delete | Kind::Put => true,
-            // etcd promises nothing about the revision of a lease response.
-            _ => false,
+            Kind::Put | Kind::Txn if answer.has_written(kind) => {
+                self.modified.update(key, answer.revision)
+            }
+            Kind::Txn | Kind::Delete => self.modified.update(key, answer.modified),
+            Kind::Create if self.created.len() < CREATED_MAX => self.created.push_back(key),
+            _ => {}
         }
+        Ok(match kind {
+            Kind::Get | Kind::Range | Kind::Delete if answer.count == 0 => Effect::Miss,
+            Kind::Renew if answer.ttl_seconds == 0 => Effect::Miss,
+            Kind::Txn if !answer.succeeded => Effect::Conflict,
+            _ => Effect::Done,
+        })
     }
 
     fn judge_content(
@@ -414,7 +317,7 @@ impl RequestGenerator {
         answer: &Answer,
         at_ns: u64,
     ) -> Result<(), String> {
-        match asked.kind {
+        match asked.operation.kind {
             // A lagging member may not have the fill yet.
             Kind::Get if self.all_there && !self.spec.serializable && answer.count != 1 => Err(
                 format!("a key that was put is missing ({} found)", answer.count),
@@ -439,7 +342,11 @@ impl RequestGenerator {
                 "the renewal of lease {} was answered for {}",
                 asked.subject, answer.lease
             )),
-            Kind::Renew if answer.ttl_seconds == 0 => {
+            // A revocation may have overtaken the renewal.
+            Kind::Renew
+                if answer.ttl_seconds == 0
+                    && (!self.spec.does(Kind::Grant) || self.leases.contains(&asked.subject)) =>
+            {
                 self.leases.retain(|lease| *lease != asked.subject);
                 Err(format!("lease {} expired too early", asked.subject))
             }

@@ -5,14 +5,14 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use super::{Kind, WorkloadSpec};
+use super::{Kind, PrefixLoad};
 
 /// Revisions by the number of the key; empty for a load without swaps. Zero stands for a missing key.
 #[derive(Clone, Debug)]
 pub(crate) struct Revisions(Arc<[AtomicI64]>);
 
 impl Revisions {
-    pub(crate) fn new(spec: &WorkloadSpec) -> Revisions {
+    pub(crate) fn new(spec: &PrefixLoad) -> Revisions {
         let count = if spec.does(Kind::Txn) {
             spec.keys.count
         } else {

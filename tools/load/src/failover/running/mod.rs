@@ -27,7 +27,7 @@ use crate::output::note;
 use crate::report::number::counted;
 use crate::run::{Gauge, Reached, Survey};
 use crate::wire::{Access, Method};
-use crate::workload::{WorkloadSpec, messages};
+use crate::workload::{PrefixLoad, messages};
 
 pub(crate) use guard::Guard;
 pub use restore::Restore;
@@ -190,9 +190,9 @@ impl<'a> Running<'a> {
     /// Fails unless the probes of the longest possible trial fit below the quota.
     pub(super) fn check_quota(&self) -> Result<(), Failure> {
         let puts = self.spec.puts_max() * self.survey.up.len() as u64;
-        let mut probes = WorkloadSpec::puts(&self.prefix(), puts, self.spec.setup.value_size, 0);
+        let mut probes = PrefixLoad::puts(&self.prefix(), puts, self.spec.setup.value_size, 0);
         probes.keys.size_bytes = PROBE_KEY_BYTES;
-        let gauge = Gauge::new(&self.survey, &self.access, probes);
+        let gauge = Gauge::new(&self.survey, &self.access, probes.into());
         gauge.writes_left(puts / u64::from(self.spec.trials()))?;
         Ok(())
     }

@@ -10,6 +10,7 @@ use crate::report::number::{listed, time};
 use crate::report::pairs::distinct;
 use crate::report::{Block, Chart, Unit};
 use crate::result::{OpResult, Reason, RunResult, Spike, Tail, TailShare};
+use crate::workload::Kind;
 
 /// Size of the slowest percent below which the advice counts requests.
 const FEW_REQUESTS: u64 = 20;
@@ -74,7 +75,7 @@ fn main_share<'s, 'a>(shown: &'s Shown<'a>) -> Option<(&'s Run<'a>, &'a OpResult
         .as_ref()?
         .slowest
         .iter()
-        .find(|share| share.operation == done.name)?;
+        .find(|share| share.operation == Kind::name_in(&done.name))?;
     (share.reason.cause != Cause::Unknown).then_some((run, done, share))
 }
 
@@ -196,10 +197,11 @@ fn highest_spikes<'s, 'a>(shown: &'s Shown<'a>) -> Vec<(&'s Run<'a>, &'a Spike)>
 /// Returns the operation with the highest p99 among those with causes. Events have none.
 fn slowest_request(run: &RunResult) -> Option<&OpResult> {
     let shares = &run.tail.as_ref()?.slowest;
-    let requests = run
-        .operations
-        .iter()
-        .filter(|done| shares.iter().any(|share| share.operation == done.name));
+    let requests = run.operations.iter().filter(|done| {
+        shares
+            .iter()
+            .any(|share| share.operation == Kind::name_in(&done.name))
+    });
     requests.max_by_key(|done| done.latency.quantile_ns(0.99))
 }
 

@@ -155,11 +155,34 @@ fn unusable_hosts() {
             error,
         );
     }
-    contains(
-        &exits(1, &mut from_hosts(&cluster, "watch")),
-        "cannot divide watchers",
-    );
     assert_eq!(key_count(&cluster), 0);
+}
+
+/// Goal: with two generators, each put has as many events as with one, and each lease is granted once.
+#[test]
+fn shares_watchers_and_leases() {
+    let cluster = Cluster::start(1);
+    let measure = |line: &str| {
+        exits(
+            0,
+            &mut from_hosts(
+                &cluster,
+                &format!("{line} --total 100 --timeout 60s --json r.json"),
+            ),
+        );
+        ResultFile::read(&cluster.members.home().join("r.json"))
+            .expect("a result")
+            .runs
+            .remove(0)
+    };
+    for (watched_keys, events) in [(0, 1_200), (1, 1_200), (4, 300)] {
+        let run = measure(&format!(
+            "watch --watchers 12 --watched-keys {watched_keys}"
+        ));
+        assert_eq!(run.count_of("watch event"), events, "{watched_keys}");
+    }
+    assert_eq!(measure("lease --leases 11").count_of("lease renew"), 100);
+    assert_eq!(cluster.metric("etcd_debugging_lease_granted_total"), 11);
 }
 
 /// Goal: a lost generator is named, ends the other one, and makes the run incomplete.
