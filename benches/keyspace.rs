@@ -14,7 +14,9 @@ mod allocator;
 
 use std::fmt::Display;
 use std::hint::black_box;
+use std::iter::Cycle;
 use std::time::Duration;
+use std::vec;
 
 use bytes::Bytes;
 use kontiki_engine::base::limits::SLICE_STEPS_MAX;
@@ -48,16 +50,17 @@ struct Scale {
 struct Bench {
     keyspace: Keyspace,
     entry: AlignedVec,
-    value: Bytes,
+    /// Random values, made in advance so that they do not count as time. Puts take them in turn.
+    values: Cycle<vec::IntoIter<Bytes>>,
 }
 
 impl Bench {
     fn new(value_bytes: usize) -> Bench {
-        let value = Bytes::from(vec![7; value_bytes]);
+        let value = |_| Bytes::from_iter((0..value_bytes).map(|_| fastrand::u8(..)));
         Bench {
             keyspace: Keyspace::new(),
             entry: AlignedVec::new(),
-            value,
+            values: Vec::from_iter((0..251).map(value)).into_iter().cycle(),
         }
     }
 
@@ -85,7 +88,7 @@ impl Bench {
     fn put(&mut self, key: &Bytes) {
         let request = PutRequest {
             key: key.clone(),
-            value: self.value.clone(),
+            value: self.values.next().expect("endless"),
             ..PutRequest::default()
         };
         let plan = self.keyspace.plan_put(request).expect("no lease");
@@ -95,7 +98,7 @@ impl Bench {
     fn txn(&mut self, key: &Bytes) {
         let put = PutRequest {
             key: key.clone(),
-            value: self.value.clone(),
+            value: self.values.next().expect("endless"),
             ..PutRequest::default()
         };
         let request = TxnRequest {

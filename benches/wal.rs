@@ -89,7 +89,7 @@ impl Log {
             spare: None,
             directory: directory.to_owned(),
             value: Value {
-                bytes: vec![0x6b; VALUE_BYTES],
+                bytes: vec![0; VALUE_BYTES],
             },
             next_index: Index(1),
             commits: 0,
@@ -116,6 +116,7 @@ impl Log {
 
     fn stage(&mut self, count: usize) {
         for _ in 0..count {
+            fastrand::fill(&mut self.value.bytes);
             self.appender
                 .stage_entry(Term(1), self.next_index, &self.value)
                 .expect("it fits");

@@ -95,7 +95,7 @@ func main() {
 			// Each round begins with another side, because the place in a round affects the result.
 			side := sides[(round+turn)%len(sides)]
 			cluster := start(side, func(shape string, cost cost) { results.add(round+1, side.name, shape, cost) })
-			fill(cluster.clients, *keys, key, value)
+			fill(cluster.clients, *keys, key, valueBytes)
 			cluster.settle()
 			for _, shape := range shapes {
 				shape(cluster)

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"encoding/binary"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -28,7 +29,14 @@ const (
 	perSecondMax     = 1_000_000
 )
 
-var value = strings.Repeat("v", valueBytes)
+// randomValue returns fresh random bytes, which a server can neither compress nor store as a difference.
+func randomValue(size int) string {
+	value := make([]byte, 0, size+8)
+	for len(value) < size {
+		value = binary.LittleEndian.AppendUint64(value, rand.Uint64())
+	}
+	return string(value[:size])
+}
 
 // everyday has the default shapes of a cluster. The light loads come first, so that they inherit no background work.
 var everyday = []load{
@@ -128,9 +136,8 @@ func (l load) withLeaseReads(c *cluster) {
 
 // put writes a value of a size to a random key.
 func put(size int) operation {
-	value := strings.Repeat("v", size)
 	return func(ctx context.Context, client *clientv3.Client) error {
-		_, err := client.Put(ctx, key(rand.IntN(*keys)), value)
+		_, err := client.Put(ctx, key(rand.IntN(*keys)), randomValue(size))
 		return err
 	}
 }
@@ -162,7 +169,7 @@ func mixedTransactions(c *cluster) {
 		name := key(rand.IntN(*keys))
 		step := clientv3.OpGet(name)
 		if rand.IntN(2) == 0 {
-			step = clientv3.OpPut(name, value)
+			step = clientv3.OpPut(name, randomValue(valueBytes))
 		}
 		_, err := client.Txn(ctx).Then(step).Commit()
 		return err
@@ -195,7 +202,7 @@ func watches(c *cluster) {
 		}
 	}
 	c.measure(load{name: "watch", callers: 1, events: len(all), call: func(ctx context.Context, client *clientv3.Client) error {
-		put, err := client.Put(ctx, "watched", value)
+		put, err := client.Put(ctx, "watched", randomValue(valueBytes))
 		if err != nil {
 			return err
 		}
@@ -226,8 +233,8 @@ func key(number int) string {
 	return fmt.Sprintf("key/%08d", number)
 }
 
-// fill puts a value to the keys with numbers below a count.
-func fill(clients []*clientv3.Client, count int, name func(int) string, value string) {
+// fill puts values of a size to the keys with numbers below a count.
+func fill(clients []*clientv3.Client, count int, name func(int) string, size int) {
 	ctx := context.Background()
 	var next atomic.Int64
 	var wait sync.WaitGroup
@@ -240,7 +247,7 @@ func fill(clients []*clientv3.Client, count int, name func(int) string, value st
 				}
 				var puts []clientv3.Op
 				for number := first; number < min(first+fillKeys, count); number++ {
-					puts = append(puts, clientv3.OpPut(name(number), value))
+					puts = append(puts, clientv3.OpPut(name(number), randomValue(size)))
 				}
 				_, err := clients[caller%len(clients)].Txn(ctx).Then(puts...).Commit()
 				check(err)
@@ -256,8 +263,8 @@ func lists(c *cluster) {
 	}
 	clients := c.clients[:*connections]
 	ctx := context.Background()
-	value := strings.Repeat("v", 32)
-	fill(clients, *listed, func(number int) string { return fmt.Sprintf("list/%08d", number) }, value)
+	const size = 32
+	fill(clients, *listed, func(number int) string { return fmt.Sprintf("list/%08d", number) }, size)
 	end := clientv3.GetPrefixRangeEnd("list/")
 	page := func(from string, revision int64) operation {
 		return func(ctx context.Context, client *clientv3.Client) error {
@@ -285,7 +292,7 @@ func lists(c *cluster) {
 		for number := 0; writing.Err() == nil; number++ {
 			<-ticks.C
 			// New keys and changed ones among those that are listed.
-			_, err := clients[0].Put(ctx, fmt.Sprintf("list/%08d/%d", rand.IntN(*listed), number%2), value)
+			_, err := clients[0].Put(ctx, fmt.Sprintf("list/%08d/%d", rand.IntN(*listed), number%2), randomValue(size))
 			check(err)
 		}
 	})

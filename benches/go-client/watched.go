@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"log"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -18,7 +17,7 @@ const (
 
 // watched measures a load of puts beside watches of all keys and regular compactions. It fails unless each watch gets every event.
 func (l load) watched(c *cluster) {
-	fill(c.clients[:1], *keys, key, strings.Repeat("v", watchedValueBytes))
+	fill(c.clients[:1], *keys, key, watchedValueBytes)
 	ctx, stop := context.WithCancel(context.Background())
 	var background sync.WaitGroup
 	first, endpoints := c.revision(), c.clients[0].Endpoints()

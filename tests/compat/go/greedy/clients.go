@@ -4,7 +4,6 @@ package greedy
 import (
 	"context"
 	"fmt"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -13,6 +12,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
+
+	"kontiki/tests/member"
 )
 
 const (
@@ -47,9 +48,9 @@ var Kinds = []Kind{
 
 // Prepare writes the keys that greedy clients read.
 func Prepare(ctx context.Context, client *clientv3.Client) error {
-	puts := []clientv3.Op{clientv3.OpPut(largeKey, strings.Repeat("v", largeSize))}
+	puts := []clientv3.Op{clientv3.OpPut(largeKey, member.RandomValue(largeSize))}
 	for number := range listedKeys {
-		if puts = append(puts, clientv3.OpPut(fmt.Sprint(listPrefix, number), strings.Repeat("v", listedSize))); number%100 == 99 {
+		if puts = append(puts, clientv3.OpPut(fmt.Sprint(listPrefix, number), member.RandomValue(listedSize))); number%100 == 99 {
 			if _, err := client.Txn(ctx).Then(puts...).Commit(); err != nil {
 				return err
 			}
@@ -105,9 +106,8 @@ func isOver(ctx context.Context) bool {
 }
 
 func put(key string, size int) func(context.Context, *clientv3.Client, clientv3.Config) error {
-	value := strings.Repeat("v", size)
 	return func(ctx context.Context, client *clientv3.Client, _ clientv3.Config) error {
-		_, err := client.Put(ctx, key, value)
+		_, err := client.Put(ctx, key, member.RandomValue(size))
 		return err
 	}
 }

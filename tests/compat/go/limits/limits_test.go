@@ -60,10 +60,9 @@ func (l load) check(_ any, err error) {
 
 // batch puts 100 keys from a number on.
 func (l load) batch(first, valueBytes int) error {
-	value := strings.Repeat("v", valueBytes)
 	puts := make([]clientv3.Op, 100)
 	for i := range puts {
-		puts[i] = clientv3.OpPut(fmt.Sprintf("k/%09d", first+i), value)
+		puts[i] = clientv3.OpPut(fmt.Sprintf("k/%09d", first+i), member.RandomValue(valueBytes))
 	}
 	_, err := l.Txn(l.soon()).Then(puts...).Commit()
 	return err

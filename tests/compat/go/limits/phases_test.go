@@ -47,7 +47,7 @@ func measurePhases(t *testing.T, containerMiB int) {
 	for _, valueBytes := range []int{16, 1000, 100_000} {
 		t.Run(fmt.Sprint(valueBytes, "B"), func(t *testing.T) {
 			record("values", fmt.Sprint(valueBytes, " B"))
-			p := phases{load: load{t: t}, containerMiB: containerMiB, value: strings.Repeat("v", valueBytes), step: min(100, mib/valueBytes), record: record}
+			p := phases{load: load{t: t}, containerMiB: containerMiB, valueBytes: valueBytes, step: min(100, mib/valueBytes), record: record}
 			snapshot := filepath.Join(t.TempDir(), "snapshot.db")
 			p.serve(snapshot)
 			p.restore(snapshot)
@@ -66,7 +66,7 @@ func measurePhases(t *testing.T, containerMiB int) {
 type phases struct {
 	load
 	m            *member.Member
-	value        string
+	valueBytes   int
 	containerMiB int
 	// step is the number of puts in a transaction, and count the number of keys.
 	step, count int
@@ -202,7 +202,7 @@ func (p *phases) discard() {
 func (p *phases) put(first int, options ...clientv3.OpOption) bool {
 	puts := make([]clientv3.Op, p.step)
 	for i := range puts {
-		puts[i] = clientv3.OpPut(key(first+i), p.value, options...)
+		puts[i] = clientv3.OpPut(key(first+i), member.RandomValue(p.valueBytes), options...)
 	}
 	_, err := p.Txn(p.ctx).Then(puts...).Commit()
 	if !errors.Is(err, rpctypes.ErrNoSpace) {

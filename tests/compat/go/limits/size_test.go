@@ -9,7 +9,6 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -58,7 +57,7 @@ func (l load) probe(work func()) []time.Duration {
 		for pace := time.Tick(2 * time.Millisecond); !isDone.Load(); <-pace {
 			group.Go(func() {
 				begun := time.Now()
-				member.Must(l.Put(l.ctx, fmt.Sprint("probe/", rand.IntN(1000)), strings.Repeat("v", 256)))
+				member.Must(l.Put(l.ctx, fmt.Sprint("probe/", rand.IntN(1000)), member.RandomValue(256)))
 				mutex.Lock()
 				defer mutex.Unlock()
 				times = append(times, time.Since(begun).Round(10*time.Microsecond))
@@ -87,12 +86,11 @@ func (l load) until(holds func() bool) {
 func TestWrittenBytes(t *testing.T) {
 	const rounds, puts = 6, 100_000
 	bothKinds(t, func(t *testing.T, m *member.Member, l load) {
-		value := strings.Repeat("v", 1024)
 		before := 0.0
 		// A new member fills each new segment with zeros first. Later it uses its segments again.
 		for _, phase := range []string{"new member", "later"} {
 			for range rounds {
-				spread(64, puts, func(int) { member.Must(l.Put(l.ctx, fmt.Sprint("k/", rand.IntN(100_000)), value)) })
+				spread(64, puts, func(int) { member.Must(l.Put(l.ctx, fmt.Sprint("k/", rand.IntN(100_000)), member.RandomValue(1024))) })
 				l.compact()
 			}
 			found := regexp.MustCompile(`\nwrite_bytes: (\d+)`).FindSubmatch(member.Must(os.ReadFile(fmt.Sprintf("/proc/%d/io", m.Pid()))))[1]

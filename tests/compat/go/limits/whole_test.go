@@ -139,11 +139,11 @@ func (s *state) stop() {
 func (s *state) fill() {
 	// A prime, so that each key comes once.
 	const stride = 2_654_435_761
-	l, value := s.client(), strings.Repeat("v", *valueBytes)
+	l := s.client()
 	spread(4, *keyCount/100, func(batch int) {
 		var puts []clientv3.Op
 		for number := range 100 {
-			puts = append(puts, clientv3.OpPut(fmt.Sprintf("k/%09d", (100*batch+number)*stride%*keyCount), value))
+			puts = append(puts, clientv3.OpPut(fmt.Sprintf("k/%09d", (100*batch+number)*stride%*keyCount), member.RandomValue(*valueBytes)))
 		}
 		member.Must(l.Txn(s.t.Context()).Then(puts...).Commit())
 	})

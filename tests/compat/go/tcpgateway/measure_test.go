@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -130,7 +129,7 @@ func TestMeasureStability(t *testing.T) {
 					defer c.links.Impair(from, to, impairment)()
 				}
 			}
-			latencies, failed := load(t.Context(), clients["busy"], callers, clientv3.OpPut("key", strings.Repeat("v", 256)), *span, pause)
+			latencies, failed := load(t.Context(), clients["busy"], callers, clientv3.OpPut("key", member.RandomValue(256)), *span, pause)
 			t.Logf("RESULT %s for %v: %d puts, median %v, %d failed", name, *span, len(latencies), median(latencies), failed)
 			for role, g := range gateways {
 				resets, connections := g.Sum("resets_total"), g.Sum("connections")
@@ -185,7 +184,7 @@ func TestMeasureCosts(t *testing.T) {
 		pause         time.Duration
 	}{{1, 256, 5 * time.Millisecond}, {1, 256, 0}, {64, 256, 0}, {1, 1 << 20, 0}} {
 		for _, client := range clients {
-			member.Must(client.Put(patient(t), "key", strings.Repeat("v", shape.size)))
+			member.Must(client.Put(patient(t), "key", member.RandomValue(shape.size)))
 		}
 		var latency, cpu [3][]time.Duration
 		for turn := range rounds * len(clients) {
