@@ -165,13 +165,16 @@ impl Target {
 }
 
 /// Load requested from the servers.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Workload {
     /// One line: `put, 256 in flight over 10 connections, 256 B values`.
     pub summary: String,
     /// Settings by name, with units.
     #[serde(default)]
     pub parameters: BTreeMap<String, String>,
+    /// Operations per second that a workload file states.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stated_rate: Option<f64>,
 }
 
 impl Workload {
@@ -279,6 +282,9 @@ pub struct RampStep {
     pub latency: Packed,
     /// Whether the rate was reached with a latency below the bound.
     pub held: bool,
+    /// Clause about why the rate of a workload file did not hold.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub obstacle: Option<String>,
 }
 
 /// Why a result cannot be used.
@@ -488,16 +494,21 @@ impl RunResult {
         kinds.max_by_key(|done| done.latency.quantile_ns(0.99))
     }
 
-    /// Returns the latency of one kind of operation, by its name.
-    pub fn latency_of(&self, name: &str) -> Latency {
-        let named = self.operations.iter().find(|done| done.name == name);
-        named.map_or_else(Latency::new, |done| done.latency.clone())
+    /// Returns an operation by its name, or a kind at all prefixes.
+    fn named<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a OpResult> {
+        (self.operations.iter())
+            .filter(move |done| done.name == name || Kind::name_in(&done.name) == name)
     }
 
-    /// Returns the successes of an operation by its name, or of a kind at all prefixes.
+    pub fn latency_of(&self, name: &str) -> Latency {
+        let mut all = Latency::new();
+        self.named(name).for_each(|done| all.add(&done.latency));
+        all
+    }
+
+    /// Returns the number of successes.
     pub fn count_of(&self, name: &str) -> u64 {
-        let is_named = |done: &&OpResult| done.name == name || Kind::name_in(&done.name) == name;
-        sum(self.operations.iter().filter(is_named).map(OpResult::count))
+        sum(self.named(name).map(OpResult::count))
     }
 
     /// Returns the highest rate of ending leases that held, or zero; `None` if none was tried.

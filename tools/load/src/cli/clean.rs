@@ -1,6 +1,7 @@
 //! `kontiki-load clean` and `--clean`: removal of the keys that loads have written.
 //!
-//! Deletes only ranges in which every key is the prefix and a number, because the prefix may hold other data.
+//! Deletes only ranges in which every key is the prefix and a number, because the prefix may hold other data. The keys of
+//! a workload file have two digits and a slash between them.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -83,7 +84,12 @@ fn delete_numbered(endpoint: &Endpoint, access: &Access, prefix: &str) -> Result
     let is_numbered = |pair: &KeyValue| {
         pair.key
             .strip_prefix(prefix.as_bytes())
-            .is_some_and(|rest| rest.iter().all(u8::is_ascii_digit))
+            .is_some_and(|rest| match rest {
+                [_, b'0'..=b'9', b'/', number @ ..] if !number.is_empty() => {
+                    number.iter().all(u8::is_ascii_digit)
+                }
+                number => number.iter().all(u8::is_ascii_digit),
+            })
     };
     let after = |pair: &KeyValue| [&pair.key[..], &[0]].concat().into();
     // The colon follows the digits.

@@ -15,12 +15,12 @@ use super::outputs::{RunOutputs, check_distinct};
 use super::require::{self, Requirement};
 use crate::connect::ConnectFlags;
 use crate::flags::{Failure, at_least, check_rate, duration, within};
-use crate::output::note;
+use crate::output::{note, print};
 use crate::report::runs::failures;
 use crate::result::{ResultFile, RunResult};
 use crate::run::{self, RecordClock, RecordSpec, RunError, RunSpec};
 use crate::shape::{OPEN_IN_FLIGHT_MAX, RATE_MAX, RampSpec, Shape};
-use crate::workload::{KeySpec, Kind, PrefixLoad, ValueSpec, WorkloadSpec};
+use crate::workload::{KeySpec, Kind, PrefixLoad, ValueSpec, WorkloadSpec, file, value_size};
 
 /// Default number of connections.
 const CONNECTIONS: usize = 10;
@@ -30,14 +30,14 @@ const DURATION: Duration = Duration::from_secs(10);
 const PAIRED_DURATION: Duration = Duration::from_secs(3);
 /// Longest duration of a run with a given number of operations.
 const TOTAL_DURATION_MAX: Duration = Duration::from_secs(3600);
+/// Operations per second in the file of a closed loop.
+const PRINTED_RATE: f64 = 1_000.0;
 /// Limit of rates in a list.
 const RATES_MAX: usize = 100;
-/// Limit of a value.
-const VALUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Flags of every load.
+/// Flags of every load. `W` has those of its workload.
 #[derive(Clone, Debug, clap::Args)]
-pub(super) struct LoadArguments {
+pub(super) struct LoadArguments<W: clap::Args = Keys> {
     #[command(flatten)]
     connect: ConnectFlags,
     #[command(flatten)]
@@ -45,7 +45,9 @@ pub(super) struct LoadArguments {
     #[command(flatten)]
     time: Time,
     #[command(flatten)]
-    keys: Keys,
+    pub(super) of_workload: W,
+    #[command(flatten)]
+    data: Data,
     #[command(flatten)]
     against: Against,
     #[command(flatten)]
@@ -120,11 +122,11 @@ struct ShapeArguments {
     #[arg(long, value_delimiter = ',')]
     rate: Vec<f64>,
     /// Random intervals, as of many independent users, instead of equal ones.
-    #[arg(long, requires = "rate")]
+    #[arg(long)]
     poisson: bool,
     /// Searches for the highest rate at which p99 stays below --p99-max, beginning at --rate. Cannot be combined
     /// with --record.
-    #[arg(long, requires = "rate", conflicts_with = "record")]
+    #[arg(long, conflicts_with = "record")]
     ramp: bool,
     /// Highest 99th percentile for --ramp.
     #[arg(long, value_parser = duration, default_value = "10ms")]
@@ -174,10 +176,10 @@ struct Time {
 
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Keys and values")]
-struct Keys {
+pub(super) struct Keys {
     #[command(flatten)]
     space: KeySpec,
-    /// Bytes of a value: a number, or the smallest and the largest as 100-2000.
+    /// Bytes of a value: a number, or the smallest and the largest as 100-2000 or 8kB-12kB.
     #[arg(long, value_parser = value_size, default_value = "256")]
     value_size: ValueSpec,
     /// Puts every key once before the load. Default for loads with reads, swaps or deletions.
@@ -186,6 +188,13 @@ struct Keys {
     /// Uses the keys of an earlier load.
     #[arg(long)]
     no_fill: bool,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+struct Data {
+    /// Prints the workload as a file for `kontiki-load run`, and sends nothing.
+    #[arg(long)]
+    print_workload: bool,
     /// Deletes the keys afterwards, as `kontiki-load clean` does.
     #[arg(long)]
     clean: bool,
@@ -201,10 +210,44 @@ struct Keys {
 impl LoadArguments {
     /// Returns a workload of `mix` with the settings of the command line.
     pub(super) fn workload(&self, mix: Vec<(Kind, f64)>) -> PrefixLoad {
-        let keys = self.keys.space.clone();
-        let mut load = PrefixLoad::new(mix, keys, self.keys.value_size, self.keys.seed);
-        load.fill = self.keys.fill || (load.needs_keys() && !self.keys.no_fill);
+        let keys = self.of_workload.space.clone();
+        let mut load = PrefixLoad::new(mix, keys, self.of_workload.value_size, self.data.seed);
+        load.fill = self.of_workload.fill || (load.needs_keys() && !self.of_workload.no_fill);
         load
+    }
+
+    /// Runs the load of a subcommand.
+    pub(super) fn run(&self, load: PrefixLoad) -> Result<ExitCode, Failure> {
+        at_least("--keys", load.keys.count, 1)?;
+        self.run_workload(load.into())
+    }
+}
+
+impl<W: clap::Args> LoadArguments<W> {
+    /// Sets the rates, as `--rate` does.
+    pub(super) fn set_rates(&mut self, rates: Vec<f64>) {
+        self.shape.rate = rates;
+    }
+
+    pub(super) fn seed(&self) -> u64 {
+        self.data.seed
+    }
+
+    /// Prints a workload at the first rate. A closed loop has none.
+    fn print(&self, mut workload: WorkloadSpec) -> Result<ExitCode, Failure> {
+        let rate = self.shape.rate.first().copied().or(workload.stated_rate);
+        rate.map(check_rate).transpose()?;
+        let factor = rate.unwrap_or(PRINTED_RATE) / workload.weight_sum();
+        for load in &mut workload.loads {
+            load.mix
+                .iter_mut()
+                .for_each(|(_, weight)| *weight *= factor);
+            if workload.stated_rate.is_none() {
+                load.name.clone_from(&workload.prefix);
+            }
+        }
+        print(&file::text(&workload.loads, |_, _| None))?;
+        Ok(ExitCode::SUCCESS)
     }
 
     /// Returns whether the load is an open loop.
@@ -235,9 +278,11 @@ impl LoadArguments {
     }
 
     /// Runs the workload, delivers the result, and returns the exit code.
-    pub(super) fn run(&self, workload: PrefixLoad) -> Result<ExitCode, Failure> {
-        at_least("--keys", workload.keys.count, 1)?;
-        let mut spec = self.spec(workload.into())?;
+    pub(super) fn run_workload(&self, workload: WorkloadSpec) -> Result<ExitCode, Failure> {
+        if self.data.print_workload {
+            return self.print(workload);
+        }
+        let mut spec = self.spec(workload)?;
         if let Some(cpu) = self.shape.cpu {
             crate::measure::cpu::bind_to_cpu(cpu)
                 .map_err(|error| format!("--cpu {cpu}: {error}"))?;
@@ -258,7 +303,7 @@ impl LoadArguments {
         let mut judged = measured
             .map_err(Failure::from)
             .and_then(|runs| self.judge(runs, &saved));
-        for spec in sides.iter().filter(|_| self.keys.clean && may_have_written) {
+        for spec in sides.iter().filter(|_| self.data.clean && may_have_written) {
             match (
                 clean(&spec.endpoints, &spec.access, &spec.workload.prefix),
                 &judged,
@@ -370,11 +415,14 @@ impl LoadArguments {
             .unwrap_or(CONNECTIONS.min(in_flight));
         at_least("--in-flight", in_flight, 1)?;
         at_least("--connections", connections, 1)?;
-        if let Some(every) = self.keys.compact_every {
+        if let Some(every) = self.data.compact_every {
             at_least("--compact-every", every, Duration::from_millis(100))?;
         }
         at_least("--threads", shape.threads, 1)?;
         within("the number of rates", shape.rate.len(), 0..=RATES_MAX)?;
+        if shape.rate.is_empty() && (shape.ramp || shape.poisson) {
+            return Err("--ramp and --poisson need --rate".into());
+        }
         if shape.rate.len() > 1 && (shape.ramp || self.record.is_some()) {
             return Err("--ramp and --record need a single --rate".into());
         }
@@ -383,7 +431,11 @@ impl LoadArguments {
         }
         for &rate in &shape.rate {
             check_rate(rate)?;
-            self.check_renewals(&workload, rate)?;
+            let by_total = self.time.total.unwrap_or(0) as f64 / rate;
+            workload.check_leases(
+                rate,
+                self.span().map_or(by_total, |span| span.as_secs_f64()),
+            )?;
         }
         if shape.rate.is_empty() && connections > in_flight {
             return Err(
@@ -393,6 +445,7 @@ impl LoadArguments {
         let (endpoints, access) = self.connect.resolve()?;
         Ok(RunSpec {
             label: match self.label.as_str() {
+                "" if workload.stated_rate.is_some() => "workload".to_owned(),
                 "" => Vec::from_iter(workload.mix().map(|(it, _)| it.kind.name())).join("+"),
                 label => label.to_owned(),
             },
@@ -428,7 +481,7 @@ impl LoadArguments {
             connect_timeout: self.time.connect_timeout,
             patience: self.time.patience,
             server_pids: self.server_pids.clone(),
-            compact_every: self.keys.compact_every,
+            compact_every: self.data.compact_every,
             successes: None,
             record: self.record.clone().map(|path| RecordSpec {
                 path,
@@ -439,23 +492,6 @@ impl LoadArguments {
             generators: None,
             place: (0, 1),
         })
-    }
-
-    /// Rejects a rate at which leases would expire during the run, between two of their renewals.
-    fn check_renewals(&self, workload: &WorkloadSpec, rate: f64) -> Result<(), String> {
-        let by_total = self.time.total.unwrap_or(0) as f64 / rate;
-        let run_seconds = self.span().map_or(by_total, |span| span.as_secs_f64());
-        for load in workload.loads.iter().filter(|load| load.does(Kind::Renew)) {
-            let round_seconds =
-                load.leases as f64 * workload.weight_sum() / (rate * load.weight(Kind::Renew));
-            let ttl = load.lease_ttl_seconds;
-            if round_seconds.min(run_seconds) >= ttl as f64 {
-                return Err(format!(
-                    "--rate {rate} renews each lease every {round_seconds:.0} s, but it expires after {ttl} s; raise --rate or lower --leases"
-                ));
-            }
-        }
-        Ok(())
     }
 
     fn ramp(&self) -> RampSpec {
@@ -488,23 +524,6 @@ fn ignores_hangups() -> bool {
     status.is_ok_and(|status| status.sigign >> (SIGHUP - 1) & 1 == 1)
 }
 
-fn value_size(text: &str) -> Result<ValueSpec, String> {
-    let (size_min, size_max) = text.split_once('-').unwrap_or((text, text));
-    let parse = |size: &str| {
-        size.parse::<usize>()
-            .ok()
-            .filter(|size| *size <= VALUE_BYTES_MAX)
-    };
-    match (parse(size_min), parse(size_max)) {
-        (Some(size_min), Some(size_max)) if size_min <= size_max => {
-            Ok(ValueSpec::random(size_min, size_max))
-        }
-        _ => Err(format!(
-            "{text:?} is not a size such as 256 or 100-2000, of at most {VALUE_BYTES_MAX}"
-        )),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -515,21 +534,5 @@ mod tests {
         let taken = |line| crate::flags::parsed::<LoadArguments>(line).is_ok();
         assert!(taken("--rate 10 --ramp") && taken("--rate 10 --record file"));
         assert!(!taken("--rate 10 --ramp --record file"));
-    }
-
-    /// Goal: sizes as the help says, nothing else.
-    #[test]
-    fn sizes() {
-        let size = |text: &str| {
-            value_size(text)
-                .ok()
-                .map(|spec| (spec.size_min, spec.size_max))
-        };
-        assert_eq!(size("256"), Some((256, 256)));
-        assert_eq!(size("1-20"), Some((1, 20)));
-        assert_eq!(
-            (size("20-1"), size("x"), size("999999999")),
-            (None, None, None)
-        );
     }
 }

@@ -23,6 +23,7 @@ mod operations;
 mod outputs;
 mod report;
 mod require;
+mod run;
 
 /// Load generator for any etcd v3 endpoint. Measures latency, errors, and the cost of the servers.
 #[derive(Debug, Parser)]
@@ -52,6 +53,8 @@ enum Command {
     Lease(lease::Arguments),
     /// A mix like that of a Kubernetes API server: guarded updates, reads, lists, watches, leases.
     Kube(operations::KubeArguments),
+    /// Runs the workload of a file, at its rates or at a multiple of them.
+    Run(LoadArguments<run::FileArguments>),
     /// Deletes the keys that loads have written.
     Clean(clean::Arguments),
     /// Measures a deployed cluster and its hosts, and writes one report.
@@ -95,6 +98,7 @@ pub fn main() -> ExitCode {
         Command::Watch(arguments) => operations::watch(&arguments),
         Command::Lease(arguments) => lease::run(&arguments),
         Command::Kube(arguments) => operations::kube(&arguments),
+        Command::Run(arguments) => run::run(arguments),
         Command::Benchmark(both) => cluster::benchmark(&both.spec, both.outputs),
         Command::Generate => generators::serve().map(|()| ExitCode::SUCCESS),
         Command::Compare(both) => cluster::compare(&both.spec, &both.outputs),

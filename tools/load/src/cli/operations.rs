@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use super::load::LoadArguments;
 use crate::flags::{Failure, within};
-use crate::workload::{KUBE_MIX, Kind, PrefixLoad, STAMP_BYTES};
+use crate::workload::{KUBE_MIX, Kind, PrefixLoad};
 
 /// Command line of `get`.
 #[derive(Clone, Debug, clap::Args)]
@@ -143,7 +143,6 @@ pub(super) fn kube(arguments: &KubeArguments) -> Result<ExitCode, Failure> {
 /// Adds watchers, and makes room in each value for the planned start of its put.
 fn watched(mut workload: PrefixLoad, watchers: u64) -> PrefixLoad {
     workload.watchers = watchers;
-    workload.values.size_min = workload.values.size_min.max(STAMP_BYTES);
-    workload.values.size_max = workload.values.size_max.max(STAMP_BYTES);
+    workload.add_room_for_stamps();
     workload
 }

@@ -16,6 +16,8 @@ mod stages;
 mod steady;
 mod throughput;
 
+pub(crate) use self::headline::multiple;
+
 use std::time::{Duration, SystemTime};
 
 use jiff::Timestamp;

@@ -190,7 +190,16 @@ impl Table {
             let room = widest.saturating_sub(excess).max(NAME_CHARACTERS_MIN);
             for text in table.rows.iter_mut().map(|row| &mut row[at].text) {
                 if text.chars().count() > room {
-                    *text = text.chars().take(room - 3).collect::<String>() + "...";
+                    // Prefixes differ at their ends.
+                    let tail = text
+                        .split_inclusive('/')
+                        .next_back()
+                        .filter(|_| text.ends_with('/'))
+                        .unwrap_or("");
+                    let tail = String::from_iter(tail.chars().take(room / 2));
+                    *text = String::from_iter(text.chars().take(room - 3 - tail.chars().count()))
+                        + "..."
+                        + &tail;
                 }
             }
         }

@@ -54,6 +54,7 @@ fn sample(label: &str, step_ns: u64) -> RunResult {
             kernel: "Linux 6.1".to_owned(),
         },
         workload: Workload {
+            stated_rate: None,
             summary: "put, 64 in flight, 256 B values".to_owned(),
             parameters: BTreeMap::from([("keys".to_owned(), "100,000, uniform".to_owned())]),
         },
@@ -435,6 +436,7 @@ fn medians() {
 fn pages_are_well_formed() {
     let mut ramp = sample("ramp", 5_000);
     ramp.steps = vec![RampStep {
+        obstacle: None,
         offered_per_second: 1_000.0,
         achieved_per_second: 990.0,
         latency: ramp.operations[0].latency.pack(),
@@ -769,4 +771,35 @@ fn causes_and_disturbances() {
         !text.contains("other causes") && !text.contains("more rows"),
         "{text}"
     );
+}
+
+/// Goal: a search names only multiples of a workload that it has measured.
+#[test]
+fn multiples_of_a_workload() {
+    let check = |rates: &[f64], expected: &str| {
+        let mut run = sample("", 1_000_000);
+        run.workload.stated_rate = Some(10.0);
+        // A negative rate has not held.
+        run.steps = Vec::from_iter(rates.iter().map(|rate| RampStep {
+            offered_per_second: rate.abs(),
+            achieved_per_second: rate.abs(),
+            latency: run.latency().pack(),
+            held: *rate > 0.0,
+            obstacle: Some(format!("{rate} fails")),
+        }));
+        assert_eq!(
+            runs::multiple(&run).expect(expected),
+            format!("The cluster {expected}")
+        );
+    };
+    check(
+        &[10.0, 239.0, -320.0, -250.0],
+        "holds 23 times this workload; beyond that, -250 fails",
+    );
+    check(
+        &[80.0, -160.0],
+        "holds 8 times this workload; at 16 times this workload, -160 fails",
+    );
+    check(&[10.0, 15.0], "holds at least 1.5 times this workload");
+    check(&[-10.0], "does not hold this workload: -10 fails");
 }

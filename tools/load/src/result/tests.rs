@@ -46,6 +46,7 @@ fn run() -> RunResult {
         generators: Vec::new(),
         p99_max_ns: Some(5),
         steps: vec![RampStep {
+            obstacle: None,
             offered_per_second: 1_000.0,
             achieved_per_second: 999.5,
             latency: latency.pack(),

@@ -791,5 +791,6 @@ fn describe(spec: &RunSpec, connections: usize, thread_count: usize) -> Workload
             counted(connections as u64, "connection")
         ),
         parameters: facts.0.into_iter().collect(),
+        stated_rate: workload.stated_rate,
     }
 }

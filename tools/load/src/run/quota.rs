@@ -16,7 +16,7 @@ use kontiki_harness::messages::StatusResponse;
 use super::{Reached, RunError, RunSpec, Survey};
 use crate::report::Unit;
 use crate::wire::{Access, MemberFacts as _, Method, Metrics};
-use crate::workload::WorkloadSpec;
+use crate::workload::{Kind, WorkloadSpec};
 
 /// Begin of the reason why a load has ended for the quota.
 const STOPPED: &str = "stopped before the quota";
@@ -158,10 +158,22 @@ impl Space {
             let (key_bytes, values) = (load.keys.key_bytes() as u64, load.values);
             let stored = (self.key_count)
                 .unwrap_or(self.size_bytes / (key_bytes + values.size_min as u64) as f64);
-            deletions += stored.min(load.keys.count as f64) * (key_bytes + DELETION_BYTES) as f64;
+            let own = if load.does(Kind::Create) {
+                stored
+            } else {
+                stored.min(load.keys.count as f64)
+            };
+            deletions += own * (key_bytes + DELETION_BYTES) as f64;
             size_max = size_max.max(key_bytes + values.size_max as u64);
         }
-        let free_bytes = self.quota_bytes * USABLE_SHARE - self.size_bytes - deletions;
+        // etcd copies the pages of a write, also of a deletion, and these hold the neighbouring values too.
+        let copies = if self.program == "kontiki" {
+            0
+        } else {
+            4 * size_max
+        };
+        let free_bytes =
+            self.quota_bytes * USABLE_SHARE - self.size_bytes - deletions - copies as f64;
         free_bytes as u64 / put_bytes(self.program, size_max)
     }
 }
@@ -314,7 +326,7 @@ mod tests {
             };
             Space::of_status(&status).writes(&PrefixLoad::puts("k", 1, 396, 1).into())
         };
-        assert_eq!((writes(5_000, 100_000), writes(2_100_000_000, 0)), (89, 0));
+        assert_eq!((writes(5_000, 100_000), writes(2_100_000_000, 0)), (88, 0));
         assert_eq!([writes(3 << 30, 0), writes(1, -1)], [u64::MAX; 2]);
     }
 }

@@ -7,7 +7,8 @@ use std::time::Duration;
 use super::{RunError, RunSpec, run, whole_ns};
 use crate::output::note;
 use crate::progress::time_left;
-use crate::result::{Generator, Latency, OpResult, RampStep, RunResult};
+use crate::report::Unit;
+use crate::result::{Generator, OpResult, RampStep, RunResult};
 use crate::shape::{Ramp, RampSpec};
 use crate::workload::Kind;
 
@@ -74,11 +75,20 @@ pub(crate) fn search(
             last = Some(result);
             break;
         }
-        let (count, latency) = step_figures(&result.operations);
+        let (count, slowest) = step_figures(&result.operations);
+        let latency = &slowest.latency;
         let p99 = Duration::from_nanos(latency.quantile_ns(0.99));
         let achieved = result.per_second(count);
         let in_time = achieved * tail_factor(&result, spec.duration, ramp.p99_max);
         let held = search.tried(rate, in_time, p99, result.errors());
+        let is_file = spec.workload.stated_rate.is_some();
+        if held && is_file && lacks_writes(&result) {
+            failure = Some(format!(
+                "at {rate:.0}/s, over a tenth of the writes conflict or find no key; raise `keys` in the file"
+            ));
+            last = Some(result);
+            break;
+        }
         if shows_progress {
             let sign = if held { "holds" } else { "does not hold" };
             let left = search.steps_left().map_or_else(String::new, |steps| {
@@ -94,6 +104,7 @@ pub(crate) fn search(
             achieved_per_second: achieved,
             latency: latency.pack(),
             held,
+            obstacle: (!held && is_file).then(|| obstacle(&result, &slowest, ramp.p99_max)),
         });
         // After a rate has held, the search tries only higher ones.
         if held {
@@ -130,21 +141,54 @@ pub(crate) fn search(
     Ok(result)
 }
 
-/// Returns the figures that decide a step of a ramp: the number of successful requests, and the latency of the slowest
-/// kind. Events and expiries are not requests: a single put may cause a thousand events, which would hide missing
-/// responses and slow requests.
-fn step_figures(operations: &[OpResult]) -> (u64, Latency) {
+/// Returns whether so many writes had no effect that a run was lighter than its workload.
+fn lacks_writes(result: &RunResult) -> bool {
+    let kinds = [Kind::Put, Kind::Txn, Kind::Create, Kind::Delete].map(Kind::name);
+    let writes =
+        (result.operations.iter()).filter(|done| kinds.contains(&Kind::name_in(&done.name)));
+    let without_effect: u64 = writes
+        .clone()
+        .map(|done| done.conflicts + done.misses)
+        .sum();
+    10 * without_effect > writes.map(OpResult::count).sum()
+}
+
+/// Says why a rate did not hold.
+fn obstacle(result: &RunResult, slowest: &OpResult, p99_max: Duration) -> String {
+    let plural = |name: &str| {
+        let kind = Kind::name_in(name);
+        format!("{kind}s").replace("ys", "ies") + &name[kind.len()..]
+    };
+    let bound = Unit::Nanoseconds.format_round(whole_ns(p99_max) as f64);
+    match result.each_error().next() {
+        _ if slowest.latency.quantile_ns(0.99) > whole_ns(p99_max) => {
+            format!("{} pass {bound} at p99", plural(&slowest.name))
+        }
+        Some((name, code, _)) => format!("{} get errors ({code})", plural(name)),
+        None => "the cluster falls behind".to_owned(),
+    }
+}
+
+/// Returns the figures that decide a step of a ramp: the number of successful requests, and the slowest operation. Events
+/// and expiries are not requests: a single put may cause a thousand events, which would hide missing responses and slow
+/// requests.
+fn step_figures(operations: &[OpResult]) -> (u64, OpResult) {
     let follows = [Kind::Event.name(), Kind::Expiry.name()];
     let requests = operations
         .iter()
         .filter(|operation| !follows.contains(&Kind::name_in(&operation.name)));
-    let slowest = operations
-        .iter()
-        .map(|operation| &operation.latency)
-        .max_by_key(|latency| latency.quantile_ns(0.99));
+    // Below 100 samples, p99 is the maximum. With many prefixes, a single slow request would then fail each rate.
+    let is_rare =
+        |done: &&OpResult| done.latency.count() < 100 && Kind::name_in(&done.name) != done.name;
+    let (rare, frequent): (Vec<_>, Vec<_>) = operations.iter().partition(is_rare);
+    let mut pooled = OpResult::new("rare operation");
+    rare.iter()
+        .for_each(|done| pooled.latency.add(&done.latency));
+    let slowest =
+        (frequent.into_iter().chain([&pooled])).max_by_key(|done| done.latency.quantile_ns(0.99));
     (
         requests.map(OpResult::count).sum(),
-        slowest.cloned().unwrap_or_else(Latency::new),
+        slowest.unwrap_or(&pooled).clone(),
     )
 }
 
@@ -215,11 +259,27 @@ mod tests {
             operation
         };
         let check = |operations: &[OpResult], expected: (u64, u64)| {
-            let (count, latency) = step_figures(operations);
+            let (count, OpResult { latency, .. }) = step_figures(operations);
             // Histograms keep two digits at least.
             let millis = (latency.quantile_ns(0.99) as f64 / 1e6).round() as u64;
             assert_eq!((count, millis), expected);
         };
+        let at_prefix = |count, ns| OpResult {
+            name: Kind::Put.name_at("/a/"),
+            ..operation(Kind::Put, count, ns)
+        };
+        check(
+            &[
+                at_prefix(1, 80_000_000),
+                at_prefix(99, 1_000_000),
+                at_prefix(99, 1_000_000),
+            ],
+            (199, 1),
+        );
+        check(
+            &[at_prefix(100, 80_000_000), at_prefix(99_000, 1_000_000)],
+            (99_100, 80),
+        );
         let puts = operation(Kind::Put, 10, 80_000_000);
         let gets = operation(Kind::Get, 5, 1_000_000);
         let events = |latency_ns| operation(Kind::Event, 10_000, latency_ns);

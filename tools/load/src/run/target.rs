@@ -73,18 +73,25 @@ impl Reached {
         prefix: &str,
         time_max: Duration,
     ) -> Result<Option<Shard>, CallError> {
-        let response: ShardsResponse =
-            match access.call(&self.endpoint, Method::Shards, &(), time_max) {
-                Err(CallError::Refused {
-                    code: UNIMPLEMENTED,
-                    ..
-                }) => return Ok(None),
-                response => response?,
-            };
-        Ok(response
-            .shards
-            .into_iter()
-            .find(|shard| shard.id != 0 && prefix.starts_with(&shard.prefix)))
+        let mut shards = self.prefix_shards(access, time_max)?.into_iter();
+        Ok(shards.find(|shard| prefix.starts_with(&shard.prefix)))
+    }
+
+    /// Returns the shards but the root shard.
+    pub(crate) fn prefix_shards(
+        &self,
+        access: &Access,
+        time_max: Duration,
+    ) -> Result<Vec<Shard>, CallError> {
+        match access.call::<ShardsResponse>(&self.endpoint, Method::Shards, &(), time_max) {
+            Err(CallError::Refused {
+                code: UNIMPLEMENTED,
+                ..
+            }) => Ok(Vec::new()),
+            response => Ok(Vec::from_iter(
+                response?.shards.into_iter().filter(|shard| shard.id != 0),
+            )),
+        }
     }
 
     fn cluster_id(&self) -> u64 {

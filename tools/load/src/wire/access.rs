@@ -105,7 +105,7 @@ impl Access {
     }
 
     /// Runs `work` with the shared token, and keeps the one that it gets. `time_max` excludes the lookup of the name.
-    fn with_client<T>(
+    pub(crate) fn with_client<T>(
         &self,
         endpoint: &Endpoint,
         time_max: Duration,

@@ -23,7 +23,7 @@ pub(crate) struct RequestInfo {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Effect {
     Done,
-    /// A read or a deletion found no key, or a renewal met the revocation of its lease.
+    /// A read or a deletion found no key, or the lease of a renewal was already revoked.
     Miss,
     /// A compare-and-swap found another revision.
     Conflict,

@@ -1,6 +1,7 @@
 //! Choice of keys, and their bytes.
 
 use std::f64::consts::E;
+use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
@@ -65,7 +66,17 @@ pub enum KeyOrder {
     },
 }
 
-fn key_order(text: &str) -> Result<KeyOrder, String> {
+impl fmt::Display for KeyOrder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            KeyOrder::Sequential => f.write_str("sequential"),
+            KeyOrder::Uniform => f.write_str("uniform"),
+            KeyOrder::Zipfian { exponent } => write!(f, "zipfian:{exponent}"),
+        }
+    }
+}
+
+pub(super) fn key_order(text: &str) -> Result<KeyOrder, String> {
     let exponent = match text {
         "sequential" => return Ok(KeyOrder::Sequential),
         "uniform" => return Ok(KeyOrder::Uniform),

@@ -65,9 +65,10 @@ pub(crate) fn watch(key: &[u8], end: &[u8], prev_kv: bool) -> WatchRequest {
     }
 }
 
-/// Returns the first key after all keys with a prefix. A prefix is text, so its last byte is never 0xff.
-pub(crate) fn prefix_end(prefix: &str) -> Vec<u8> {
-    match prefix.as_bytes() {
+/// Returns the first key after all keys with a prefix. A zero byte stands for the end of all keys.
+pub(crate) fn prefix_end(prefix: impl AsRef<[u8]>) -> Vec<u8> {
+    match prefix.as_ref() {
+        [front @ .., 0xff] => prefix_end(front),
         [front @ .., last] => [front, &[last + 1]].concat(),
         [] => vec![0],
     }

@@ -4,6 +4,7 @@
 //! thread and checks the responses. Deterministic: the same seed writes the same requests. Must never use a clock or a
 //! socket.
 
+pub(crate) mod file;
 mod generator;
 mod keys;
 pub(crate) mod messages;
@@ -22,7 +23,7 @@ pub use values::ValueSpec;
 pub(crate) use generator::{Effect, RequestGenerator, RequestInfo};
 pub(crate) use keys::{KEY_BYTES, PREFIX_DEFAULT, own_prefix};
 pub(crate) use revisions::Revisions;
-pub(crate) use values::{STAMP_BYTES, stamped_start_ns};
+pub(crate) use values::{COMPRESSION_MAX, STAMP_BYTES, stamped_start_ns, value_size};
 
 /// Kind of operation. Each is counted on its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -165,6 +166,41 @@ impl WorkloadSpec {
         self.mix().any(|(operation, _)| operation.kind.writes())
     }
 
+    /// Rejects a rate at which a lease would expire during a run before its next use, or none of `expire` would.
+    pub(crate) fn check_leases(&self, rate: f64, run_seconds: f64) -> Result<(), String> {
+        for load in &self.loads {
+            let ttl = load.lease_ttl_seconds as f64;
+            let interval = |kind| self.weight_sum() / (rate * load.weight(kind));
+            let round = |kind| load.leases as f64 * interval(kind);
+            // Seconds between two uses of a lease, and until the first use of an expired one.
+            let (gap, failure) = if load.does(Kind::Renew) {
+                (round(Kind::Renew), ttl)
+            } else if load.does(Kind::Grant) {
+                (
+                    2.0 * round(Kind::Grant),
+                    round(Kind::Grant).max(2.0 * ttl - round(Kind::Grant)),
+                )
+            } else if load.does(Kind::Expiry) && self.stated_rate.is_some() {
+                if run_seconds <= ttl {
+                    return Err(format!(
+                        "no lease of {} would expire during the run; lower its `ttl`",
+                        load.name
+                    ));
+                }
+                // Other prefixes come between a grant and its put at random.
+                (20.0 * interval(Kind::Expiry), 0.0)
+            } else {
+                continue;
+            };
+            if gap >= ttl && run_seconds >= failure {
+                return Err(format!(
+                    "at {rate}/s, a lease may wait {gap:.0} s for its next use, but it expires after {ttl} s; raise the rate, or lower --leases or `leases`"
+                ));
+            }
+        }
+        Ok(())
+    }
+
     pub(crate) fn fills(&self) -> bool {
         self.loads.iter().any(|load| load.fill)
     }
@@ -188,9 +224,8 @@ impl WorkloadSpec {
         if self.stated_rate.is_none() {
             return self.loads[0].summary();
         }
-        let loads = self.loads.iter();
-        let texts = String::from_iter(loads.clone().map(|it| it.name.clone() + &it.summary()));
-        let keys = counted(loads.map(|load| load.keys.count).sum(), "key");
+        let texts = file::text(&self.loads, |_, _| None);
+        let keys = counted(self.loads.iter().map(|load| load.keys.count).sum(), "key");
         format!(
             "workload {:08x} with {keys}",
             crc_fast::crc32_iscsi(texts.as_bytes())
@@ -260,6 +295,12 @@ impl PrefixLoad {
     /// Returns whether `kind` is among the operations.
     pub fn does(&self, kind: Kind) -> bool {
         self.weight(kind) > 0.0
+    }
+
+    /// Makes room in each value for the planned start of its put, from which the delay of an event counts.
+    pub(crate) fn add_room_for_stamps(&mut self) {
+        self.values.size_min = self.values.size_min.max(STAMP_BYTES);
+        self.values.size_max = self.values.size_max.max(STAMP_BYTES);
     }
 
     /// Returns whether the operations expect that the keys exist.

@@ -326,7 +326,9 @@ impl LoadRequests {
                 let expected = self.spec.range_keys.min(self.spec.keys.count);
                 match answer.count {
                     count if count == expected => Ok(()),
-                    count => Err(format!("a range of {expected} keys found {count}")),
+                    count => Err(format!(
+                        "a range of {expected} keys found {count}; if earlier loads have left keys, run `kontiki-load clean`"
+                    )),
                 }
             }
             Kind::Grant if self.spec.does(Kind::Expiry) => {

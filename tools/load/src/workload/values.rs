@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 /// Size of the stamp at the front of each value: number and planned start of the put. Short values have only a part of
 /// it.
 pub(crate) const STAMP_BYTES: usize = 16;
+/// Limit of a value.
+const VALUE_BYTES_MAX: usize = 64 << 20;
 /// Highest factor of compression.
 pub(crate) const COMPRESSION_MAX: f64 = 50.0;
 /// Size of a field, unless the compression needs longer words.
@@ -47,6 +49,38 @@ impl ValueSpec {
             compression: 1.0,
         }
     }
+}
+
+/// Parses a size such as `256` or `10kB`, or the smallest and the largest size.
+pub(crate) fn value_size(text: &str) -> Result<ValueSpec, String> {
+    let (size_min, size_max) = text.split_once('-').unwrap_or((text, text));
+    // 10-14kB could mean 10 B or 10 kB.
+    let has_unit = |size: &str| size.contains(char::is_alphabetic);
+    let is_clear = has_unit(size_min) == has_unit(size_max);
+    match (size_bytes(size_min), size_bytes(size_max)) {
+        (Some(size_min), Some(size_max)) if is_clear && size_min <= size_max => {
+            Ok(ValueSpec::random(size_min, size_max))
+        }
+        _ => Err(format!(
+            "{text:?} is not a size such as 256, 100-2000 or 8kB-12kB; use B, kB, KiB, MB or MiB, and at most 64 MiB"
+        )),
+    }
+}
+
+pub(super) fn size_bytes(text: &str) -> Option<usize> {
+    let number = text.trim().trim_end_matches(char::is_alphabetic);
+    let factor = match &text.trim()[number.len()..] {
+        "" | "B" => 1.0,
+        "kB" => 1e3,
+        "KiB" => 1024.0,
+        "MB" => 1e6,
+        "MiB" => 1024.0 * 1024.0,
+        _ => return None,
+    };
+    let size = number.trim().parse::<f64>().ok()? * factor;
+    (0.0..=VALUE_BYTES_MAX as f64)
+        .contains(&size)
+        .then(|| size.round() as usize)
 }
 
 /// Value maker of one thread.
@@ -144,6 +178,20 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
+
+    /// Goal: sizes as the help says, nothing else.
+    #[test]
+    fn sizes() {
+        let size = |text| value_size(text).ok().map(|it| (it.size_min, it.size_max));
+        assert_eq!(
+            ["256", "1-20", "1.5 kB - 2KiB"].map(size),
+            [(256, 256), (1, 20), (1_500, 2_048)].map(Some)
+        );
+        assert_eq!(
+            ["20-1", "x", "999999999", "1kb", "nan", "10-14kB"].map(size),
+            [None; 6]
+        );
+    }
 
     /// Goal: values have sizes within bounds, share no bytes, and tell when their put was to start.
     #[test]

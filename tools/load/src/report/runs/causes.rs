@@ -26,13 +26,17 @@ pub(super) fn advice(shown: &Shown<'_>) -> Option<Block> {
     let main = main_share(shown);
     let mut sentences = Vec::from_iter(main.map(|(run, done, share)| {
         let subject = match done.latency.count().div_ceil(100) {
-            1 => format!("The slowest {}", done.name),
+            1 => format!("The slowest {}", share.operation),
             few @ ..FEW_REQUESTS => format!(
                 "{:.0} of the {few} slowest {}s",
                 share.share * few as f64,
-                done.name
+                share.operation
             ),
-            _ => format!("{:.0} % of the slowest {}s", 100.0 * share.share, done.name),
+            _ => format!(
+                "{:.0} % of the slowest {}s",
+                100.0 * share.share,
+                share.operation
+            ),
         };
         format!(
             "{}{subject} waited for {}. {}",

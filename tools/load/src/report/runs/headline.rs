@@ -6,7 +6,7 @@
 use crate::report::number::{counted, lacks_samples, listed, time};
 use crate::report::pairs::{self, Comparison, Row};
 use crate::report::{Block, Table, Unit};
-use crate::result::{MemberResult, OpResult, RunResult, sum};
+use crate::result::{MemberResult, OpResult, RampStep, RunResult, sum};
 use crate::workload::Kind;
 
 /// Figures for the sentence with their names in it, the most important first.
@@ -38,7 +38,7 @@ const COLUMNS_WITHOUT_COSTS: [(&str, &[&str]); 3] =
 
 pub(super) fn sentence(runs: &[RunResult], comparisons: &[Comparison]) -> Block {
     let result = match (runs, comparisons) {
-        ([run], _) => of_one(run),
+        ([run], _) => multiple(run).unwrap_or_else(|| of_one(run)),
         (_, []) => of_unpaired(runs),
         (_, [first, ..]) => of_pairs(first, comparisons),
     };
@@ -84,6 +84,44 @@ pub(super) fn table(comparisons: &[Comparison]) -> Vec<Block> {
         "Medians of {ours}{runs}, and their ratios to {theirs}; ~ marks a ratio that cannot be told from noise.{costs}"
     );
     vec![table.block(), Block::Text(explanation)]
+}
+
+/// Says how many times its workload file a search has found to hold; `None` for other runs.
+pub(crate) fn multiple(run: &RunResult) -> Option<String> {
+    let stated_rate = run.workload.stated_rate.filter(|_| !run.steps.is_empty())?;
+    let by_rate =
+        |a: &&RampStep, b: &&RampStep| a.offered_per_second.total_cmp(&b.offered_per_second);
+    let held = run.steps.iter().filter(|step| step.held).max_by(by_rate);
+    let missed = run.steps.iter().filter(|step| !step.held).min_by(by_rate);
+    let times = |step: &RampStep| {
+        // Rounds down, because a higher multiple was not measured.
+        let factor = step.offered_per_second / stated_rate * (1.0 + 1e-9);
+        let digits = 10_f64.powi(if factor < 10.0 {
+            2 - factor.log10().floor() as i32
+        } else {
+            0
+        });
+        match (factor * digits).floor() / digits {
+            1.0 => "this workload".to_owned(),
+            factor => format!("{factor} times this workload"),
+        }
+    };
+    let Some(missed) = missed else {
+        return Some(format!("The cluster holds at least {}", times(held?)));
+    };
+    let why = missed.obstacle.as_deref()?;
+    Some(match held {
+        None => format!("The cluster does not hold {}: {why}", times(missed)),
+        // The search has ended before it has narrowed the gap.
+        Some(held) if missed.offered_per_second > 1.15 * held.offered_per_second => {
+            format!(
+                "The cluster holds {}; at {}, {why}",
+                times(held),
+                times(missed)
+            )
+        }
+        Some(held) => format!("The cluster holds {}; beyond that, {why}", times(held)),
+    })
 }
 
 fn of_one(run: &RunResult) -> String {

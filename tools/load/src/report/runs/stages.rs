@@ -65,7 +65,7 @@ pub(super) fn blocks(shown: &Shown<'_>) -> Vec<Block> {
 /// Returns the time that the members have not seen; `None` if the load has no such requests.
 fn rest_us(run: &RunResult, row: &Breakdown) -> Option<f64> {
     let kinds: &[Kind] = match row.class {
-        Class::Write => &[Kind::Put, Kind::Txn, Kind::Delete],
+        Class::Write => &[Kind::Put, Kind::Txn, Kind::Create, Kind::Delete],
         Class::Read | Class::Local => &[Kind::Get, Kind::Range],
     };
     let mut all = Latency::new();

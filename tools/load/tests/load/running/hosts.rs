@@ -36,7 +36,7 @@ fn from_hosts(cluster: &Cluster, line: &str) -> Command {
 }
 
 /// Starts a command, and returns it once it has printed a line with `text`.
-fn started(command: &mut Command, text: &str) -> (Child, Lines<BufReader<ChildStderr>>) {
+pub(super) fn started(command: &mut Command, text: &str) -> (Child, Lines<BufReader<ChildStderr>>) {
     let piped = command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = piped.spawn().expect("the program runs");
     let mut lines = BufReader::new(child.stderr.take().expect("a pipe")).lines();
