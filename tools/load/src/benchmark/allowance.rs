@@ -34,8 +34,30 @@ pub(super) fn compacts_by_revision(page: &Metrics) -> Option<bool> {
     Some(mode == "revision" && !retention.trim_matches('0').is_empty())
 }
 
-/// Returns the time for a rate, up to `wanted`; `None` if too few puts are left.
-pub(super) fn step_time(puts_left: u64, rate: f64, wanted: Duration) -> Option<Duration> {
+/// Space of a workload, in puts of `--value-size`.
+pub(super) struct Cost {
+    /// Each rate writes the keys anew.
+    pub(super) fill_puts: u64,
+    pub(super) puts_per_operation: f64,
+}
+
+impl Cost {
+    /// Returns the time for a rate of operations, up to `wanted`; `None` if too few puts are left.
+    pub(super) fn step_time(
+        &self,
+        puts_left: u64,
+        rate: f64,
+        wanted: Duration,
+    ) -> Option<Duration> {
+        step_time(
+            puts_left.checked_sub(self.fill_puts)?,
+            rate * self.puts_per_operation,
+            wanted,
+        )
+    }
+}
+
+fn step_time(puts_left: u64, rate: f64, wanted: Duration) -> Option<Duration> {
     let seconds_left = puts_left as f64 / rate;
     let time = Duration::from_secs_f64((seconds_left / STEP_DIVISOR).min(wanted.as_secs_f64()));
     let time = time.max(STEP_TIME_MIN.min(wanted));

@@ -5,15 +5,16 @@ use std::sync::Arc;
 
 use kontiki_harness::messages::DeleteRangeResponse;
 
+use super::allowance::Cost;
 use super::site::{self, Site};
-use super::{CALL_TIME_MAX, KEY_BYTES, KEYS, Link, Prepared, allowance, preflight};
+use super::{CALL_TIME_MAX, KEY_BYTES, KEYS, Link, Prepared, RATE_DEFAULT, allowance, preflight};
 use crate::flags::Failure;
 use crate::generators::{GENERATORS_MAX, Generators, Place, Session};
 use crate::report::Unit;
 use crate::run;
 use crate::wire::Method;
-use crate::workload::PREFIX_DEFAULT;
 use crate::workload::messages::delete_prefix;
+use crate::workload::{Kind, PREFIX_DEFAULT, WorkloadSpec};
 
 /// Connections of each thread to each member.
 const CONNECTIONS: usize = 4;
@@ -91,10 +92,25 @@ impl Prepared<'_> {
         let other_bytes = 2 * KEYS * put_bytes(KEY_BYTES as u64) + probes * put_bytes(PROBE_BYTES);
         self.puts_max = self.bytes_max.saturating_sub(other_bytes)
             / put_bytes((KEY_BYTES + spec.value_size) as u64);
-        if allowance::step_time(self.puts_max, spec.rate(), spec.duration).is_none() {
+        let (workload, mut puts_left) = (
+            self.workload.as_ref().unwrap_or(&self.load.workload),
+            self.puts_max,
+        );
+        if self.workload.is_some() && !spec.compact {
+            puts_left -=
+                puts_left.min(allowance::puts_in(RATE_DEFAULT, spec.duration.mul_f64(1.2)));
+        }
+        if self
+            .cost(workload)
+            .step_time(puts_left, self.first_rate(), spec.duration)
+            .is_none()
+        {
             let room = Unit::Bytes.format(self.bytes_max as f64);
             let remedy = match spec.fail_leader {
                 true => "compact the cluster, raise its quota, or omit --fail-leader",
+                false if self.workload.is_some() => {
+                    "compact the cluster, raise its quota, or use `kontiki-load run --ramp`"
+                }
                 false => "compact the cluster, or lower --rate or --value-size",
             };
             return Err(format!(
@@ -103,6 +119,33 @@ impl Prepared<'_> {
             .into());
         }
         Ok(())
+    }
+
+    /// Returns the space that a workload takes.
+    pub(super) fn cost(&self, workload: &WorkloadSpec) -> Cost {
+        let put_bytes = |size| run::put_bytes(&self.survey.target.program, size as u64) as f64;
+        let unit_bytes = put_bytes(KEY_BYTES + self.spec.value_size);
+        let (mut fill_bytes, mut operation_bytes) = (0.0, 0.0);
+        for load in &workload.loads {
+            let [deletion, put] =
+                [0, load.values.size_max].map(|size| put_bytes(load.keys.key_bytes() + size));
+            // Each key is also deleted in the end.
+            fill_bytes += (load.keys.count * u64::from(load.fill)) as f64 * (put + deletion);
+            fill_bytes += (load.leases * u64::from(load.does(Kind::Renew))) as f64 * deletion;
+            for (kind, weight) in load.mix.iter().filter(|(kind, _)| kind.writes()) {
+                operation_bytes += weight
+                    * match kind {
+                        Kind::Put | Kind::Txn => put,
+                        // A load that only deletes first writes a key for each deletion.
+                        Kind::Delete if !load.only_deletes() => deletion,
+                        _ => put + deletion,
+                    };
+            }
+        }
+        Cost {
+            fill_puts: (fill_bytes / unit_bytes).ceil() as u64,
+            puts_per_operation: operation_bytes / workload.weight_sum() / unit_bytes,
+        }
     }
 
     /// Deletes the new prefix, which is empty. That changes nothing, and needs the permission of the puts and of their deletion.

@@ -29,7 +29,7 @@ use crate::report::pairs::distinct;
 use crate::report::{Facts, Unit};
 use crate::run::{self, RateOrder, RunError, RunSpec, Survey, whole_ns};
 use crate::shape::{RATE_MAX, RampSpec, Shape};
-use crate::workload::{PREFIX_DEFAULT, PrefixLoad};
+use crate::workload::{PREFIX_DEFAULT, PrefixLoad, WorkloadSpec, file};
 
 /// Directory of the results, unless a flag names another place.
 pub(crate) const OUT_DEFAULT: &str = "kontiki-benchmark";
@@ -52,6 +52,10 @@ pub struct Spec {
     /// Inventory of `kontiki deploy`. Without one, loads the cluster of the connection flags, and measures no hosts.
     #[arg(conflicts_with_all = ["endpoints", "discovery_srv", "cacert", "cert", "key_file", "login", "password"])]
     inventory: Option<PathBuf>,
+    /// Workload file, or kubernetes. After one rate of puts, searches for the highest multiple of it that holds. The rates
+    /// then count its operations, and begin at the file's.
+    #[arg(long, value_name = "FILE")]
+    workload: Option<PathBuf>,
     /// First rate of puts per second. It doubles until one does not hold [default: 500, or a lower --rate-max].
     #[arg(long)]
     rate: Option<f64>,
@@ -105,6 +109,8 @@ pub(crate) struct Prepared<'a> {
     survey: Survey,
     /// Plan of every rate, but for its shape and time.
     load: RunSpec,
+    /// Load of the search, in place of the puts.
+    workload: Option<WorkloadSpec>,
     generator_names: Vec<String>,
     /// A tenth of the free quota and budget, and the puts of the rates that fit into it.
     bytes_max: u64,
@@ -147,6 +153,10 @@ impl<'a> Prepared<'a> {
     /// Checks the flags, the cluster and its hosts, and starts the generators.
     pub(crate) fn new(spec: &'a Spec) -> Result<Prepared<'a>, Failure> {
         spec.check()?;
+        let prefix = format!("{PREFIX_DEFAULT}benchmark-{:08x}/", fastrand::u32(..));
+        let of_file =
+            (spec.workload.as_ref()).map(|path| file::read(path, &prefix, 1, spec.threads));
+        let of_file = of_file.transpose()?;
         let kontiki = spec.kontiki.clone().unwrap_or_else(site::find_kontiki);
         let site = spec
             .inventory
@@ -157,7 +167,6 @@ impl<'a> Prepared<'a> {
         let (endpoints, access) = connect.resolve()?;
         let mut survey = Survey::take(&endpoints, &access, CALL_TIME_MAX)?;
         survey.identify(&access);
-        let prefix = format!("{PREFIX_DEFAULT}benchmark-{:08x}/", fastrand::u32(..));
         let mut workload = PrefixLoad::puts(&prefix, KEYS, spec.value_size, 1);
         workload.keys.size_bytes = KEY_BYTES;
         let load = RunSpec {
@@ -176,6 +185,7 @@ impl<'a> Prepared<'a> {
             connect,
             survey,
             load,
+            workload: of_file,
             generator_names: Vec::new(),
             bytes_max: 0,
             puts_max: 0,
@@ -183,6 +193,13 @@ impl<'a> Prepared<'a> {
         };
         prepared.check()?;
         Ok(prepared)
+    }
+
+    /// Returns the first rate of the search.
+    fn first_rate(&self) -> f64 {
+        let stated = self.workload.as_ref().and_then(|it| it.stated_rate);
+        let stated = stated.map(|rate| rate.min(self.spec.rate_max.unwrap_or(RATE_MAX)));
+        self.spec.rate.or(stated).unwrap_or(self.spec.rate())
     }
 
     /// Returns the site if its client hosts make the load; `None` if this machine does.
@@ -209,13 +226,16 @@ impl<'a> Prepared<'a> {
     ) -> Result<Option<Running<'f>>, Failure> {
         let spec = self.spec;
         let [first, highest] =
-            [spec.rate(), spec.rate_max.unwrap_or(0.0)].map(|it| Unit::PerSecond.format(it));
+            [self.first_rate(), spec.rate_max.unwrap_or(0.0)].map(|it| Unit::PerSecond.format(it));
         let highest = spec
             .rate_max
             .map_or(String::new(), |_| format!(", or it reaches {highest}"));
+        let workload = (spec.workload.as_ref()).map_or(String::new(), |path| {
+            format!(", and then the workload {},", path.display())
+        });
         note(format_args!("Target: {}", self.survey));
         note(format_args!(
-            "  load:     puts of {} B from {}. The rate begins at {first}, and doubles until p99 exceeds {}{highest}.\n            \
+            "  load:     puts of {} B{workload} from {}. The rate begins at {first}, and doubles until p99 exceeds {}{highest}.\n            \
              Clients of the cluster will see such latencies too.",
             spec.value_size,
             listed(&self.generator_names),
@@ -312,24 +332,25 @@ impl<'a> Prepared<'a> {
     fn load_rates(&self, found: &mut Benchmark, stop: &Arc<AtomicBool>) -> Result<(), Failure> {
         let spec = self.spec;
         let ramp = RampSpec {
-            start_rate: spec.rate(),
+            start_rate: self.first_rate(),
             rate_max: spec.rate_max.unwrap_or(RATE_MAX),
             growth: 2.0,
             precision: 0.1,
             p99_max: spec.p99_max,
         };
         let (mut puts_left, mut lowest) = (self.puts_max, None);
-        let best = run::search(ramp, true, stop, |rate, order| {
+        let mut measure = |load: &RunSpec, rate: f64, order| {
             if spec.compact && lowest.is_some() {
                 self.compact().map_err(RunError::Preparation)?;
                 puts_left = self.puts_max;
             }
+            let cost = self.cost(&load.workload);
             // A sixth is for the warm-up.
             let wanted = spec.duration.mul_f64(match order {
                 RateOrder::First => 2.4,
                 RateOrder::Later => 1.2,
             });
-            let step_time = allowance::step_time(puts_left, rate, wanted);
+            let step_time = cost.step_time(puts_left, rate, wanted);
             found.limit = match step_time {
                 None if spec.compact => {
                     Some("the limit of writes. Lower --value-size, or raise the quota".into())
@@ -337,10 +358,13 @@ impl<'a> Prepared<'a> {
                 None => Some("the limit of writes. With --compact, higher rates have room".into()),
                 Some(_) => None,
             };
-            let Some(step_time) = step_time.filter(|_| rate >= spec.rate()) else {
+            let Some(step_time) = step_time else {
                 return Ok(None);
             };
-            puts_left -= allowance::puts_in(rate, step_time);
+            puts_left -=
+                cost.fill_puts + allowance::puts_in(rate * cost.puts_per_operation, step_time);
+            (load.workload.check_leases(rate, step_time.as_secs_f64()))
+                .map_err(RunError::Preparation)?;
             // More in flight would only lengthen the queue in which other clients wait.
             let in_flight_max =
                 IN_FLIGHT_MIN.max((2.0 * rate * spec.p99_max.as_secs_f64()) as usize);
@@ -352,13 +376,25 @@ impl<'a> Prepared<'a> {
                 },
                 warm_up: step_time / 6,
                 duration: step_time - step_time / 6,
-                ..self.load.clone()
+                ..load.clone()
             };
             let run = run::run(&step, stop)?;
-            if order == RateOrder::First {
+            if lowest.is_none() || order == RateOrder::First && self.workload.is_none() {
                 lowest = Some(run.clone());
             }
             Ok(Some((run, step)))
+        };
+        let mut load = self.load.clone();
+        if let Some(workload) = &self.workload {
+            // The floor of the hardware needs plain puts.
+            measure(&load, spec.rate().min(RATE_DEFAULT), RateOrder::Later)?;
+            (load.workload, load.label) = (workload.clone(), "workload".to_owned());
+        }
+        let best = run::search(ramp, true, stop, |rate, order| {
+            match rate >= ramp.start_rate {
+                true => measure(&load, rate, order),
+                false => Ok(None),
+            }
         })?;
         found
             .runs

@@ -77,6 +77,9 @@ impl Found for Benchmark {
             );
         }
         let last = self.runs.last().expect("there is a run");
+        if let Some(multiple) = runs::multiple(last) {
+            return format!("{multiple}. {text}");
+        }
         let bound = time(last.p99_max_ns.unwrap_or(0));
         if last.steps.is_empty() {
             return text;
