@@ -3,6 +3,7 @@
 //! ```text
 //! cli        flags     connect         subcommands and files of results; values of flags; flags of etcdctl
 //! benchmark                            a deployed cluster with its hosts, in one report
+//! capture                              a cluster's workload as a file
 //! compare                              kontiki beside etcd, in alternating runs
 //! elections  failover  slow            spurious elections; failed members; a slow follower
 //! experiment cluster                   common flags, result and report of these three; servers under control
@@ -25,6 +26,7 @@
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 pub mod benchmark;
+mod capture;
 pub mod cli;
 pub mod cluster;
 pub mod compare;

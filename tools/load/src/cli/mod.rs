@@ -7,7 +7,7 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 
 use crate::output::note;
 use crate::workload::Kind;
-use crate::{benchmark, compare, elections, failover, generators, slow};
+use crate::{benchmark, capture, compare, elections, failover, generators, slow};
 
 use load::LoadArguments;
 use outputs::{Outputs, RunOutputs};
@@ -53,6 +53,8 @@ enum Command {
     Lease(lease::Arguments),
     /// A mix like that of a Kubernetes API server: guarded updates, reads, lists, watches, leases.
     Kube(operations::KubeArguments),
+    /// Observes a cluster, and prints its workload as a file for `run`. Only reads.
+    Capture(capture::Spec),
     /// Runs the workload of a file, at its rates or at a multiple of them.
     Run(LoadArguments<run::FileArguments>),
     /// Deletes the keys that loads have written.
@@ -98,6 +100,9 @@ pub fn main() -> ExitCode {
         Command::Watch(arguments) => operations::watch(&arguments),
         Command::Lease(arguments) => lease::run(&arguments),
         Command::Kube(arguments) => operations::kube(&arguments),
+        Command::Capture(spec) => {
+            load::stop_at_signals().and_then(|stop| capture::run(&spec, &stop))
+        }
         Command::Run(arguments) => run::run(arguments),
         Command::Benchmark(both) => cluster::benchmark(&both.spec, both.outputs),
         Command::Generate => generators::serve().map(|()| ExitCode::SUCCESS),

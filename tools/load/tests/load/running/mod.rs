@@ -3,6 +3,7 @@
 mod access;
 mod causes;
 mod failover;
+mod files;
 mod hosts;
 mod results;
 mod steady;

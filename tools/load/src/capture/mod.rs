@@ -1,0 +1,402 @@
+//! `kontiki-load capture`: observes a cluster, and prints its workload as a file.
+//!
+//! Must never write to the cluster, nor print a value or a whole key. A watch gives the writes of each prefix. Reads,
+//! watchers and leases come from the members' metrics, which know no prefixes, so `model` has to guess.
+
+mod model;
+mod prefixes;
+
+use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use kontiki_client::{CallError, Client, ClientError, shown};
+use kontiki_harness::messages::pb::kontiki::{UsageRequest, UsageResponse};
+use kontiki_harness::messages::watch_request::RequestUnion;
+use kontiki_harness::messages::{
+    Event, LeaseLeasesResponse, RANGE, RangeResponse, WATCH, WatchProgressRequest, WatchRequest,
+    WatchResponse,
+};
+use prost::Message as _;
+
+use self::model::Totals;
+use self::prefixes::Prefixes;
+use crate::connect::ConnectFlags;
+use crate::flags::{Failure, at_least, duration, within};
+use crate::output::{note, print};
+use crate::run::Survey;
+use crate::wire::{Access, Metrics};
+use crate::workload::messages::{self, prefix_end};
+
+const CALL_TIME_MAX: Duration = Duration::from_secs(15);
+/// Limits of the sample of keys: reads for each span, and keys in each read.
+const PAGES_MAX: usize = 500;
+const PAGE_KEYS: i64 = 8;
+/// Longest wait for a response, before the capture checks for a signal.
+const WAIT_MAX: Duration = Duration::from_millis(500);
+/// Rows of Kontiki's list of busy prefixes.
+const BUSY_ROWS: u32 = 1_000;
+
+/// Command line of `kontiki-load capture`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Spec {
+    /// Time of the observation.
+    #[arg(long, value_parser = duration, default_value = "1m")]
+    duration: Duration,
+    /// Parts of a key that the file shows: 2 keeps /registry/pods/ of /registry/pods/default/web.
+    #[arg(long, default_value_t = 2)]
+    depth: usize,
+    /// Observes only the keys with this prefix. Reads and leases still count for the whole cluster, and watchers are unknown.
+    #[arg(long, default_value = "")]
+    prefix: String,
+    #[command(flatten)]
+    connect: ConnectFlags,
+}
+
+/// Keys of one shard, as the first key and the end of a range.
+type Span = (Vec<u8>, Vec<u8>);
+
+struct Capture<'a> {
+    spec: &'a Spec,
+    survey: Survey,
+    access: Access,
+    spans: Vec<Span>,
+    /// After the observation: the last revision of each span, and whether the watch has reached it.
+    ends: Vec<(i64, bool)>,
+    prefixes: Prefixes,
+    totals: Totals,
+    /// Reasons why the file is partial.
+    gaps: Vec<String>,
+}
+
+/// Prints the file. If it is partial, that is an error too.
+pub(crate) fn run(spec: &Spec, stop: &AtomicBool) -> Result<ExitCode, Failure> {
+    at_least("--duration", spec.duration, Duration::from_secs(1))?;
+    within("--depth", spec.depth, 0..=16)?;
+    let (endpoints, access) = spec.connect.resolve()?;
+    let mut survey = Survey::take(&endpoints, &access, CALL_TIME_MAX)?;
+    survey.identify(&access);
+    let shards = survey.up[0].prefix_shards(&access, CALL_TIME_MAX)?;
+    let spans = spans(&spec.prefix, shards.iter().map(|shard| &*shard.prefix));
+    note(format_args!(
+        "Target: {survey}\n  It only reads, and adds this load for {:?}:\n  - one watch of all keys{}, which gets each written value and its previous one\n  \
+         - at most {} reads of {PAGE_KEYS} keys, one at a time. For each, etcd counts all following keys\n  \
+         - one list of the leases, and two readings of each member's metrics",
+        spec.duration,
+        if spec.prefix.is_empty() {
+            ""
+        } else {
+            " with the prefix"
+        },
+        PAGES_MAX * spans.len()
+    ));
+    let (prefixes, totals) = (Prefixes::new(spec.depth), Totals::default());
+    let mut capture = Capture {
+        spec,
+        survey,
+        access,
+        spans,
+        ends: Vec::new(),
+        prefixes,
+        totals,
+        gaps: Vec::new(),
+    };
+    let observed = capture.observe(stop);
+    if stop.load(Ordering::Relaxed) && observed.is_err() {
+        return Err("interrupted before the watch".into());
+    }
+    let remedy = "the cluster needs a leader, and the user must be allowed to read all keys, or those of --prefix";
+    observed.map_err(|error| format!("cannot capture: {}; {remedy}", shown(&error.to_string())))?;
+
+    let (mut gaps, totals) = (capture.gaps, &capture.totals);
+    if capture.prefixes.has_overflowed {
+        gaps.push(
+            "the prefixes beyond the limit count as (other); lower --depth, or add --prefix".into(),
+        );
+    }
+    let Some(file) = model::file(&capture.prefixes, totals, spec.prefix.is_empty()) else {
+        gaps.push("no operation was observed; lengthen --duration, or check --prefix".into());
+        return Err(gaps.join("; ").into());
+    };
+    let mut text = format!(
+        "# {:.1} s of {}
+",
+        totals.seconds,
+        shown(&capture.survey.to_string())
+    );
+    for gap in &gaps {
+        text += &format!("# PARTIAL: {}\n", shown(gap));
+    }
+    print(&(text + &file))?;
+    match gaps.is_empty() {
+        true => Ok(ExitCode::SUCCESS),
+        false => Err(format!("the file is partial: {}", gaps.join("; ")).into()),
+    }
+}
+
+/// Cuts the keys with `prefix` where a shard begins or ends, because no request may span two shards.
+fn spans<'a>(prefix: &str, shards: impl Iterator<Item = &'a str>) -> Vec<Span> {
+    // The shard of `/events/` also has the key `/events`.
+    let cuts = shards.flat_map(|shard| {
+        let bare = shard.strip_suffix('/').unwrap_or(shard).as_bytes();
+        [
+            bare.to_vec(),
+            [bare, &[0]].concat(),
+            shard.into(),
+            prefix_end(shard),
+        ]
+    });
+    let first = if prefix.is_empty() {
+        vec![0]
+    } else {
+        prefix.into()
+    };
+    let mut cuts =
+        Vec::from_iter(cuts.filter(|cut| cut.starts_with(prefix.as_bytes()) && *cut > first));
+    cuts.push(first);
+    cuts.sort();
+    cuts.dedup();
+    let ends = cuts[1..].iter().cloned().chain([prefix_end(prefix)]);
+    cuts.iter().cloned().zip(ends).collect()
+}
+
+impl Capture<'_> {
+    /// Fails only if there is nothing to print.
+    fn observe(&mut self, stop: &AtomicBool) -> Result<(), Failure> {
+        let (access, endpoint) = (self.access.clone(), self.survey.up[0].endpoint.clone());
+        access.with_client(&endpoint, CALL_TIME_MAX, |client| {
+            self.spans
+                .clone()
+                .iter()
+                .try_for_each(|span| self.sample(client, span, stop))?;
+            let leases =
+                client.call_path::<LeaseLeasesResponse>("/etcdserverpb.Lease/LeaseLeases", &());
+            self.totals.lease_count = leases.ok().map(|it| it.leases.len() as u64);
+            Ok(())
+        })?;
+        let before = self.metrics();
+        let began = Instant::now();
+        let watched = access.with_client(&endpoint, CALL_TIME_MAX, |client| {
+            self.watch(client, before, stop)
+        });
+        match watched {
+            Ok(None) => {}
+            Ok(Some(why)) if self.totals.seconds == 0.0 => return Err(why.into()),
+            Err(error) if self.totals.seconds == 0.0 => return Err(error.into()),
+            Ok(Some(why)) => self.gaps.push(why),
+            Err(error) => self.gaps.push(format!(
+                "the watch ended after {:.0?}: {error}",
+                began.elapsed()
+            )),
+        }
+        Ok(())
+    }
+
+    /// Counts the keys of each prefix, and reads its first ones. Each response counts all keys up to the end of the span.
+    fn sample(
+        &mut self,
+        client: &mut Client,
+        (first, end): &Span,
+        stop: &AtomicBool,
+    ) -> Result<(), CallError> {
+        let mut read = messages::range(first, end, true);
+        read.limit = PAGE_KEYS;
+        let mut earlier: Option<RangeResponse> = None;
+        for _ in (0..PAGES_MAX).take_while(|_| !stop.load(Ordering::Relaxed)) {
+            let page: RangeResponse = client.call_path(RANGE, &read)?;
+            if let Some(earlier) = &earlier {
+                self.prefixes.add_page(earlier, page.count);
+            }
+            let next = self
+                .prefixes
+                .next_page(earlier.as_ref(), &page)
+                .filter(|next| end == &[0] || next < end);
+            let Some(next) = next else {
+                self.prefixes.add_page(&page, 0);
+                return Ok(());
+            };
+            (read.key, earlier) = (next.into(), Some(page));
+        }
+        earlier.inspect(|page| self.prefixes.add_page(page, 0));
+        self.gaps
+            .push("the sample ended before the last prefix; lower --depth, or add --prefix".into());
+        Ok(())
+    }
+
+    /// Counts the events of `--duration`. Returns the reason if some may be missing.
+    fn watch(
+        &mut self,
+        client: &mut Client,
+        before: Vec<Option<Metrics>>,
+        stop: &AtomicBool,
+    ) -> Result<Option<String>, CallError> {
+        client.stream(WATCH, &[("hasleader", "true")])?;
+        for (first, end) in &self.spans {
+            client.send(&messages::watch(first, end, true), false)?;
+        }
+        let began = Instant::now();
+        let (mut ended, mut heard) = (Ok(None), began);
+        while matches!(ended, Ok(None))
+            && let Some(left) = self.spec.duration.checked_sub(began.elapsed())
+        {
+            if stop.load(Ordering::Relaxed) {
+                self.gaps.push("interrupted".into());
+                break;
+            }
+            let bytes = self.totals.own_bytes;
+            ended = self.receive(client, left.min(WAIT_MAX));
+            if self.totals.own_bytes > bytes {
+                heard = Instant::now();
+            }
+        }
+        if self.totals.watch_count == 0 {
+            return Ok(ended?.or(Some("the member has not created the watch".into())));
+        }
+        self.totals.seconds = began.elapsed().as_secs_f64();
+        let revisions = self.revisions();
+        if revisions.is_err() && heard > began {
+            // The member may have been silent since its last event.
+            self.totals.seconds = (heard - began).as_secs_f64();
+        }
+        self.add_metrics(&before);
+        if let Some(why) = ended? {
+            return Ok(Some(why));
+        }
+        let Ok(revisions) = revisions else {
+            return Ok(Some(
+                "the watched member has lost its leader or its connection".into(),
+            ));
+        };
+        self.ends = Vec::from_iter(revisions.into_iter().map(|revision| (revision, false)));
+        let (due, mut next_request) = (Instant::now() + CALL_TIME_MAX, Instant::now());
+        while self.ends.iter().any(|(_, is_reached)| !is_reached) {
+            if Instant::now() > due {
+                return Ok(Some(
+                    "the watch has lagged; capture nearer to the cluster".into(),
+                ));
+            }
+            // etcd drops this request while the watch lags.
+            if Instant::now() >= next_request {
+                let request_union = Some(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+                client.send(&WatchRequest { request_union }, false)?;
+                next_request = Instant::now() + WAIT_MAX;
+            }
+            if let Some(why) = self.receive(client, WAIT_MAX)? {
+                return Ok(Some(why));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Handles the next response, if it comes in time. Returns the reason if it ends the watch.
+    fn receive(
+        &mut self,
+        client: &mut Client,
+        time_max: Duration,
+    ) -> Result<Option<String>, ClientError> {
+        let response: WatchResponse = match client.receive(kontiki_client::now() + time_max) {
+            Err(ClientError::Late) => return Ok(None),
+            response => response?.ok_or(ClientError::Closed)?,
+        };
+        if response.canceled {
+            return Ok(Some(match response.compact_revision {
+                0 => format!(
+                    "the member has cancelled the watch: {}",
+                    response.cancel_reason
+                ),
+                _ => "a compaction has overtaken the watch".to_owned(),
+            }));
+        }
+        self.totals.watch_count += u64::from(response.created);
+        if response.created && self.totals.watch_count == self.spans.len() as u64 {
+            note("Watching. Ctrl-C ends early, and prints a partial file.");
+        }
+        // A progress notification for all watches has the id -1.
+        let span = usize::try_from(response.watch_id).ok();
+        let revision_of = |event: &Event| event.kv.as_ref().map_or(0, |pair| pair.mod_revision);
+        let (end, _) = *span
+            .and_then(|span| self.ends.get(span))
+            .unwrap_or(&(i64::MAX, false));
+        for event in response
+            .events
+            .iter()
+            .filter(|event| revision_of(event) <= end)
+        {
+            self.prefixes.add_event(event);
+            self.totals.own_bytes += event.encoded_len() as f64;
+        }
+        let seen = response
+            .events
+            .last()
+            .map_or(response.header.unwrap_or_default().revision, revision_of);
+        for (index, (end, is_reached)) in self.ends.iter_mut().enumerate() {
+            *is_reached |=
+                !response.created && span.is_none_or(|span| span == index) && seen >= *end;
+        }
+        Ok(None)
+    }
+
+    /// Returns the current revision of each span.
+    fn revisions(&self) -> Result<Vec<i64>, Failure> {
+        Ok(self
+            .access
+            .with_client(&self.survey.up[0].endpoint, CALL_TIME_MAX, |client| {
+                let revision = |(first, _): &Span| {
+                    let mut read = messages::range(first, &[], false);
+                    read.count_only = true;
+                    Ok(client
+                        .call_path::<RangeResponse>(RANGE, &read)?
+                        .header
+                        .unwrap_or_default()
+                        .revision)
+                };
+                self.spans.iter().map(revision).collect()
+            })?)
+    }
+
+    fn metrics(&self) -> Vec<Option<Metrics>> {
+        kontiki_client::in_parallel(&self.survey.up, |member| {
+            self.access.metrics(&member.endpoint)
+        })
+    }
+
+    /// Adds the counters of the members since `before`, and the prefixes of Kontiki's recent reads.
+    fn add_metrics(&mut self, before: &[Option<Metrics>]) {
+        let mut counted = Vec::new();
+        for (member, pages) in self.survey.up.iter().zip(before.iter().zip(self.metrics())) {
+            if let (Some(before), Some(after)) = pages
+                && !counted.contains(&member.id())
+                && self.totals.add(before, &after)
+            {
+                counted.push(member.id());
+                let (prefix, depth) = (self.spec.prefix.clone().into(), self.spec.depth as u32 + 1);
+                let request = UsageRequest {
+                    prefix,
+                    depth,
+                    limit: BUSY_ROWS,
+                    skip_scan: true,
+                    ..UsageRequest::default()
+                };
+                let usage = |client: &mut Client| {
+                    client.call_path::<UsageResponse>("/kontiki.Admin/Usage", &request)
+                };
+                // Ignores errors: etcd lacks this call, and it needs the role root.
+                for row in (self
+                    .access
+                    .with_client(&member.endpoint, CALL_TIME_MAX, usage))
+                .unwrap_or_default()
+                .busy_prefixes
+                {
+                    self.prefixes.add_reads(&row.name, row.reads);
+                }
+            }
+        }
+        let missing = (self.survey.listed.iter()).filter(|member| !counted.contains(&member.id));
+        let missing = Vec::from_iter(missing.map(|member| member.name.clone()));
+        if !missing.is_empty() || counted.is_empty() {
+            self.gaps.push(format!(
+                "the reads, watchers and leases of the members {missing:?} are missing; name all in --endpoints, and check that they serve /metrics and have not restarted"
+            ));
+        }
+    }
+}

@@ -1,0 +1,248 @@
+//! Workload files: their runs, and their capture from Kontiki and from etcd.
+
+use std::process::Child;
+
+use kontiki_harness::server::{etcd_program, kontiki_program};
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::hosts::started;
+use super::{Cluster, contains, exits};
+
+const FILE: &str = "prefixes:
+  - prefix: /pods/
+    keys: 50
+    value-size: 3kB-5kB
+    changed: 10%
+    compression: 3
+    txn: 200/s
+    create: 100/s
+    watchers: 2
+    previous-values: true
+  - prefix: <b>=1+1
+    keys: 300
+    order: zipfian:1
+    value-size: 200
+    put: 200/s
+    get: 100/s
+    watchers: 2
+    previous-values: true
+    leases: 7
+    renew: 100/s
+";
+
+fn with_file(cluster: Cluster) -> Cluster {
+    std::fs::write(cluster.members.home().join("w.yaml"), FILE).expect("written");
+    cluster
+}
+
+/// Returns the number at the beginning of a key's value in the entry of a prefix; zero if the key is missing.
+fn figure(file: &str, prefix: &str, key: &str) -> f64 {
+    let entry = file
+        .split("- prefix: ")
+        .find(|it| it.starts_with(&format!("{prefix:?}")));
+    let Some((_, value)) = entry.expect(file).split_once(&format!(" {key}: ")) else {
+        return 0.0;
+    };
+    let mut numbers = value.split(|it: char| !it.is_ascii_digit() && it != '.');
+    numbers
+        .find(|it| !it.is_empty())
+        .expect(file)
+        .parse()
+        .expect(file)
+}
+
+/// Ends a capture as Ctrl-C does, and returns its file.
+fn interrupt(capture: Child) -> String {
+    kill_process(Pid::from_child(&capture), Signal::INT).expect("it runs");
+    String::from_utf8(capture.wait_with_output().expect("it ends").stdout).expect("text")
+}
+
+/// Goal: a file runs below the tool's prefix, each prefix has its results, each write has its events, and the keys go.
+#[test]
+fn runs_by_prefix() {
+    let cluster = with_file(Cluster::start(1));
+    exits(0, &mut cluster.kontiki("ctl put /pods/1 mine"));
+    let (run, _) = cluster
+        .measure("run w.yaml --scale 2 --total 700 --threads 2 --clean --require put:errors<1");
+    assert_eq!(run.workload.rate(), Some("1400/s"));
+    assert_eq!(run.count() - run.count_of("watch event"), 700);
+    let conflicts: u64 = run.operations.iter().map(|done| done.conflicts).sum();
+    let writes = run.count_of("txn of /pods/") - conflicts + run.count_of("create of /pods/");
+    assert_eq!(run.count_of("watch event of /pods/"), 2 * writes);
+    assert_eq!(
+        run.count_of("watch event of <b>=1+1"),
+        2 * run.count_of("put")
+    );
+    assert!((60..140).contains(&run.count_of("lease renew of <b>=1+1")));
+    let all = exits(0, cluster.kontiki("ctl get --prefix").arg(""));
+    assert_eq!(all, "/pods/1\nmine\n");
+}
+
+/// Goal: the printed workload of a subcommand runs as a file, and a wrong file sends nothing.
+#[test]
+fn printed_workloads() {
+    let cluster = Cluster::start(1);
+    let file = exits(
+        0,
+        &mut cluster.load("kube --keys 20 --leases 2 --rate 200 --print-workload"),
+    );
+    assert_eq!(figure(&file, "kontiki-load/", "txn"), 120.0);
+    let save =
+        |text: &str| std::fs::write(cluster.members.home().join("w.yaml"), text).expect("written");
+    save(&file.replace("txn", "txm"));
+    contains(
+        &exits(1, &mut cluster.load("run w.yaml")),
+        "w.yaml: line 5: txm: unknown key; the most similar one is `txn`",
+    );
+    assert_eq!(cluster.metric("etcd_mvcc_put_total"), 0);
+    save(&file);
+    assert_eq!(
+        exits(0, &mut cluster.load("run w.yaml --print-workload")),
+        file
+    );
+    assert!(
+        cluster
+            .measure("run w.yaml --saturate --total 100")
+            .0
+            .count_of("watch event")
+            > 0
+    );
+}
+
+/// Goal: a search names the multiple that holds, or the operation that is too slow.
+#[test]
+fn multiples() {
+    let cluster = with_file(Cluster::start(1));
+    let search = "benchmark --workload w.yaml --yes --duration 1s";
+    let text = exits(1, &mut cluster.load(&format!("{search} --p99-max 1us")));
+    contains(&text, "The cluster does not hold this workload: ");
+    contains(&text, " pass 1 us at p99. A put to the leader takes");
+    assert_eq!(exits(0, cluster.kontiki("ctl get --prefix").arg("")), "");
+}
+
+/// Goal: a capture finds the proportions, sizes and documents of a running workload, and shows no key.
+#[test]
+fn captures_a_running_workload() {
+    for program in [kontiki_program(), etcd_program()] {
+        let cluster = with_file(Cluster::start_program(&program, 1, false, &[]));
+        cluster.measure("run w.yaml --total 1");
+        let filled = FILE.replace("    keys:", "    fill: false\n    keys:");
+        std::fs::write(cluster.members.home().join("w.yaml"), filled).expect("written");
+        let (capture, _lines) = started(&mut cluster.load("capture --duration 10m"), "Watching");
+        let (run, _) = cluster.measure("run w.yaml --total 2000 --saturate --in-flight 1");
+        let file = interrupt(capture);
+        contains(&file, "# PARTIAL: interrupted\nprefixes:");
+        let [pods, other] = ["kontiki-load/00/", "kontiki-load/01/"].map(|prefix| {
+            let file = &file;
+            move |key| figure(file, prefix, key)
+        });
+        // Times depend on the machine, so the rates are compared as counts.
+        let count = |name| run.count_of(name) as f64;
+        let per_second = (other("put") + other("txn")) / count("put");
+        let conflicts: u64 = run.operations.iter().map(|done| done.conflicts).sum();
+        let reads = pods("get") + other("get") + pods("range") + other("range");
+        for (found, expected, tolerance) in [
+            (
+                (pods("put") + pods("txn")) / per_second,
+                count("txn") - conflicts as f64,
+                0.1,
+            ),
+            (pods("create") / per_second, count("create"), 0.1),
+            (reads / per_second, count("get"), 0.1),
+            (
+                (pods("renew") + other("renew")) / per_second,
+                count("lease renew"),
+                0.1,
+            ),
+            (
+                1.0 / per_second,
+                file[2..]
+                    .split(' ')
+                    .next()
+                    .and_then(|it| it.parse().ok())
+                    .expect(&file),
+                0.1,
+            ),
+            (pods("value-size"), 3_000.0, 0.1),
+            (pods("changed"), 10.0, 0.3),
+            (pods("compression"), 3.0, 0.3),
+            (other("order"), 1.0, 0.3),
+        ] {
+            assert!(
+                (found / expected - 1.0).abs() < tolerance,
+                "{found} for {expected}:\n{file}"
+            );
+        }
+        let exact = [
+            other("keys"),
+            other("value-size"),
+            other("changed"),
+            pods("watchers"),
+            pods("leases") + other("leases"),
+        ];
+        assert_eq!(exact, [300.0, 200.0, 0.0, 2.0, 7.0], "{file}");
+        assert!(
+            file.contains("previous-values: true  # guessed") && !file.contains("/000"),
+            "{file}"
+        );
+        std::fs::write(cluster.members.home().join("w.yaml"), &file).expect("written");
+        cluster.measure("run w.yaml --total 100");
+    }
+}
+
+/// Goal: a capture covers every shard, says which members it lacks, and names a missing permission.
+#[test]
+fn partial_captures() {
+    let cluster = Cluster::start_with(3, false, &["--shard-prefixes=/events/"]);
+    for key in ["/a/b/secret", "/events", "/events/x/secret", "secret"]
+        .map(String::from)
+        .into_iter()
+        .chain((0..20).map(|it| format!("/{it}")))
+    {
+        exits(0, &mut cluster.kontiki(&format!("ctl put {key} secret")));
+    }
+    contains(
+        &exits(1, &mut cluster.load("capture --duration 1s")),
+        "no operation was observed",
+    );
+    let first = cluster.members.addresses()[0];
+    let capture = || {
+        started(
+            &mut cluster.load(&format!("capture --duration 10m --endpoints {first}")),
+            "Watching",
+        )
+    };
+    let (interrupted, _lines) = capture();
+    exits(0, &mut cluster.kontiki("ctl put /a/b/secret secret"));
+    let file = interrupt(interrupted);
+    contains(
+        &file,
+        "# PARTIAL: the reads, watchers and leases of the members [\"m",
+    );
+    assert!(!file.contains("secret"), "{file}");
+    assert_eq!(
+        ["(other)", "/a/b/", "/events/x/"].map(|it| figure(&file, it, "keys")),
+        [22.0, 1.0, 1.0]
+    );
+
+    let (capture, _lines) = capture();
+    // The capture of a load without a rate has received events long before that load ends.
+    cluster.measure("put --total 500 --in-flight 1");
+    drop(cluster);
+    let output = capture.wait_with_output().expect("it ends");
+    assert_eq!(output.status.code(), Some(1));
+    contains(
+        &String::from_utf8_lossy(&output.stdout),
+        "# PARTIAL: the watch ended after",
+    );
+
+    let cluster = Cluster::start_secure(1);
+    exits(
+        0,
+        &mut cluster.kontiki("ctl user add app --new-user-password app"),
+    );
+    let denied = exits(1, &mut cluster.load("capture --duration 1s --user app:app"));
+    contains(&denied, "permission denied");
+    contains(&denied, "must be allowed to read all keys");
+    assert!(!denied.contains("prefixes:"));
+}
