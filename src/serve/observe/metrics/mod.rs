@@ -160,7 +160,7 @@ impl Metrics {
         sheet.encode()
     }
 
-    /// Returns the series that [`super::advice`] reads. They are a small part of the page.
+    /// Returns the series that [`kontiki_client::advice`] reads. They are a small part of the page.
     pub(crate) fn summary(&self, own: MemberId, figures: &[(ShardId, Figures)]) -> String {
         self.sheet(own, figures).encode()
     }

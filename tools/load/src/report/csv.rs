@@ -1,7 +1,7 @@
 //! Results as comma-separated values: one row for each operation of a run, or for each second of it.
 //!
 //! For programs: plain numbers, with the unit in the name of the column, and the same columns for every workload.
-//! Every text from outside must pass through [`as_text`].
+//! Every text from outside must pass through `as_text`.
 
 use serde_json::Value;
 
