@@ -30,7 +30,9 @@ fn draw<T>(template: &str, status: &str, work: impl FnOnce() -> T) -> T {
     LINE.set_style(style.with_key("io", write_io));
     LINE.set_message(status.to_owned());
     LINE.reset();
-    LINE.enable_steady_tick(REDRAW_INTERVAL);
+    if !LINE.is_hidden() {
+        LINE.enable_steady_tick(REDRAW_INTERVAL);
+    }
     let result = work();
     LINE.disable_steady_tick();
     LINE.finish_and_clear();
