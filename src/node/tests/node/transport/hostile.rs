@@ -246,6 +246,9 @@ fn long_frames() {
             let begin = begin.clone();
             beside(move || {
                 let mut socket = connect(address, hello);
+                // With a small buffer, the write returns only after the member has read the header.
+                let options = socket2::SockRef::from(&socket);
+                options.set_send_buffer_size(64 << 10).expect("a socket");
                 // It may be closed at the header.
                 let _sent = socket.write_all(&begin);
                 socket
