@@ -140,8 +140,8 @@ fn killed_during_a_fault() {
         std::fs::write(&path, format!("#!/bin/sh\n{script}")).expect("written");
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o700)).expect("executable");
     }
-    // Three forms of the same address count as three hosts.
-    for (host, address) in ["127.0.0.1", "127.0.1", "127.1"]
+    // Three names of one address count as three hosts. The resolver knows these without a name server.
+    for (host, address) in ["127.0.0.1", "localhost", "third.localhost"]
         .iter()
         .zip(cluster.members.addresses())
     {
