@@ -31,6 +31,8 @@ func uses(t *testing.T) (local, deployed []example) {
 			// The programs under test are built already.
 		case slices.ContainsFunc(deployed, func(other example) bool { return other.command == e.command }):
 			// The README repeats commands of the deployment.
+		case strings.Contains(e.command, "--workload"):
+			// The result of this search depends on the machine. The load tool's tests run it.
 		case needsHosts.MatchString(e.command):
 			deployed = append(deployed, e)
 		default:
