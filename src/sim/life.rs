@@ -218,6 +218,7 @@ impl Cluster {
                 ("other directory", member.is_wiped() || unsettled)
             }
             EndReason::Diverged { outcome, .. } => ("diverged", self.expects_divergence(outcome)),
+            EndReason::RebuildFailed { .. } | EndReason::CorruptValue { .. } => ("corrupt", false),
             EndReason::CheckpointUnreadable { .. } => (
                 "checkpoint unreadable",
                 self.members[number].disk.is_damaged(),

@@ -123,7 +123,7 @@ impl Cluster {
                     self.line(number, What::Says("sync stalled"));
                     continue;
                 }
-                Notice::Diverged(_) => {
+                Notice::Diverged(_) | Notice::RebuildFailed(_) => {
                     self.line(number, What::Says("diverged"));
                     continue;
                 }

@@ -15,7 +15,7 @@ impl FeatureLevel {
     /// Lowest level that this build works with. It refuses older peers, and as a leader it logs this level at once.
     pub const OLDEST: FeatureLevel = FeatureLevel(12);
     /// Highest level that this build knows.
-    pub const NEWEST: FeatureLevel = FeatureLevel(12);
+    pub const NEWEST: FeatureLevel = FeatureLevel(13);
 }
 
 impl fmt::Display for FeatureLevel {
@@ -43,6 +43,8 @@ pub enum Feature {
     BumpMarker,
     /// All entries and messages that have no later feature.
     Baseline,
+    /// Puts that are logged as the difference from the previous value.
+    Differences,
 }
 
 impl Feature {
@@ -55,6 +57,7 @@ impl Feature {
             Feature::AuthDigest | Feature::LeaseCheckpoints | Feature::V2 => FeatureLevel(7),
             Feature::BumpMarker => FeatureLevel(8),
             Feature::Baseline => FeatureLevel::OLDEST,
+            Feature::Differences => FeatureLevel(13),
         }
     }
 }

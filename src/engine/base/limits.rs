@@ -1,6 +1,7 @@
 //! Limits of the engine and of the files and peers of a member, tied together at compile time.
 
 mod clients;
+mod differences;
 mod heap;
 mod v2;
 mod watches;
@@ -8,6 +9,7 @@ mod watches;
 use std::time::Duration;
 
 pub use self::clients::*;
+pub use self::differences::*;
 pub use self::heap::*;
 pub use self::v2::*;
 pub use self::watches::*;
@@ -59,7 +61,7 @@ pub const ROOT_QUESTION_ITEMS_MAX: usize = 1_024;
 pub const REVISION_PAIRS_MAX: usize = 512;
 /// Entries proposed and not yet committed. etcd refuses above 5,000; a batch here is far larger.
 pub const SHARD_UNCOMMITTED_ENTRIES_MAX: usize = 65_536;
-/// Their bytes. Above either, requests wait in the queue until their deadlines.
+/// Their rebuilt bytes. Above either, requests wait in the queue until their deadlines.
 pub const SHARD_UNCOMMITTED_BYTES_MAX: u64 = 256 * MIB;
 /// Bytes staged and not yet durable. Above it requests wait in the queue.
 pub const SHARD_STAGED_BYTES_MAX: u64 = 32 * MIB;
@@ -169,9 +171,9 @@ pub const LOG_VALUE_BYTES_MAX: usize = 4 * 1_024;
 
 /// Pieces of a log that travel together from the walking thread to the core.
 pub const RECOVERY_BATCH_PIECES_MAX: usize = 1_024;
-/// Bytes of entries at which such a batch ends.
+/// Rebuilt bytes of entries at which such a batch ends.
 pub const RECOVERY_BATCH_BYTES: u64 = 256 * KIB;
-/// Bytes of unapplied entries above which the walking thread waits.
+/// Rebuilt bytes of unapplied entries above which the walking thread waits.
 pub const RECOVERY_UNAPPLIED_BYTES_MAX: u64 = 2 * MIB;
 /// Batches that wait for the core.
 pub const RECOVERY_BATCHES_MAX: usize = 16;
@@ -194,7 +196,8 @@ pub const DESCRIPTORS_RESERVED: u64 = 128;
 
 // Consensus.
 
-/// Entries of one message to a follower, unless one entry alone is larger.
+/// Entries of one message to a follower, unless one entry alone is larger. Consensus counts the rebuilt size of entries,
+/// because the follower must apply all that it is sent.
 pub const RAFT_APPEND_BYTES_MAX: u64 = 512 * KIB;
 /// Bytes sent to one follower and not yet acknowledged. Soft by one message.
 pub const RAFT_INFLIGHT_BYTES_MAX: u64 = 16 * MIB;
@@ -221,7 +224,7 @@ pub const PACE_ENTRIES_MIN: u64 = 200;
 
 /// One block of a checkpoint, its header included: what is checked, handed on and written as one.
 pub const CHECKPOINT_BLOCK_BYTES: usize = 64 * KIB as usize;
-/// Bytes of entries since the last checkpoint, at least, before the next one is taken.
+/// Rebuilt bytes of entries since the last checkpoint, at least, before the next one is taken.
 pub const CHECKPOINT_PAYLOAD_BYTES_MIN: u64 = 256 * MIB;
 /// Bytes of the log on disk from which on a checkpoint is due however few entries are in them.
 pub const LOG_BYTES_MAX: u64 = 2 * 1_024 * MIB;

@@ -178,6 +178,12 @@ impl Writer {
         self.ended
     }
 
+    /// See [`StateWalk::corrupt_revision`].
+    #[must_use]
+    pub fn corrupt_revision(&self) -> Option<i64> {
+        self.walk.corrupt_revision()
+    }
+
     /// Bytes of the blocks handed out so far.
     #[must_use]
     pub fn size_bytes(&self) -> u64 {

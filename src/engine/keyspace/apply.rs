@@ -3,6 +3,8 @@
 //! Reads nothing but the archived effects, so a leader, a follower and a replay run the same code and end
 //! in the same state. A leader gives the plan's script beside: reads and previous values of the answer are
 //! collected between the effects, where the transaction sees them. Decides nothing and refuses nothing.
+//!
+//! If a difference does not give its value, the apply undoes its entry and never completes: see [`Keyspace::failed_index`].
 
 use std::ops::ControlFlow;
 
@@ -10,6 +12,7 @@ use bytes::Bytes;
 
 use super::answer::{self, Packer, Parts};
 use super::copy::ArchivedVersion;
+use super::difference::ArchivedDifference;
 use super::digest::Digest;
 use super::effects::ArchivedEffect;
 use super::history::ChangeKind;
@@ -20,10 +23,12 @@ use super::record::{Key, Record};
 use super::request::{DeleteRangeResponse, PutResponse, ResponseOp, TxnResponse};
 use super::revision::{Revision, View};
 use super::span::Span;
-use super::steps::{DELETE_STEPS, PUT_STEPS, Steps};
+use super::steps::{DELETE_STEPS, PUT_STEPS, REBUILD_STEPS, Steps};
 use super::txn::{Script, Step};
 use super::versions::VersionsMut;
-use super::{Busy, Keyspace, Mark, key_bytes, v2, version_bytes};
+use super::{
+    Busy, Keyspace, Mark, TruncateJob, VERSION_OVERHEAD_BYTES, key_bytes, v2, version_bytes,
+};
 use crate::base::planted::Defect;
 use crate::base::{Index, LeaseId};
 
@@ -96,6 +101,17 @@ enum Active {
     Range(Box<Scan>),
     DeleteRange(Box<Deletion>),
     EndLease(LeaseId),
+    /// A difference has failed, and the earlier effects of the entry are being taken back.
+    Undo(TruncateJob),
+}
+
+/// A put without its value, which is whole or a difference.
+struct Put<'a> {
+    key: &'a [u8],
+    value_bytes: u64,
+    lease: LeaseId,
+    at: Revision,
+    prev_kv: bool,
 }
 
 #[derive(Debug)]
@@ -284,11 +300,22 @@ impl ApplyJob {
             ArchivedEffect::Put { key, value, lease } => {
                 let charge = keyspace.reclaim.charge();
                 steps.take_many(PUT_STEPS + Steps::of_bytes(value.len()) + charge);
-                let response = self.put(keyspace, key, value, lease.to_native(), prev_kv);
-                self.respond(ResponseOp::Put {
-                    revision: self.revision(),
-                    response,
+                let (at, lease) = (self.next_revision(), LeaseId(lease.to_native()));
+                let put = Put {
+                    key,
+                    value_bytes: value.len() as u64,
+                    lease,
+                    at,
+                    prev_kv,
+                };
+                self.put(keyspace, put, |newest| {
+                    Record::put(newest, at, value, lease.0)
                 });
+            }
+            ArchivedEffect::Difference(difference) => {
+                if !self.put_difference(keyspace, difference, prev_kv, steps) {
+                    return false;
+                }
             }
             ArchivedEffect::DeleteRange { key, range_end } => {
                 let mut deletion = match std::mem::take(&mut self.active) {
@@ -424,15 +451,21 @@ impl ApplyJob {
         }
     }
 
+    /// Writes the version that `make` makes of the key's newest one.
+    #[inline]
     fn put(
         &mut self,
         keyspace: &mut Keyspace,
-        key: &[u8],
-        value: &[u8],
-        lease: i64,
-        prev_kv: bool,
-    ) -> PutResponse {
-        let at = self.next_revision();
+        put: Put<'_>,
+        make: impl FnOnce(Option<&Record>) -> Record,
+    ) {
+        let Put {
+            key,
+            value_bytes,
+            lease,
+            at,
+            prev_kv,
+        } = put;
         let mut response = PutResponse::default();
         let digest = &mut self.digest;
         let mut left = LeaseId(0);
@@ -442,17 +475,55 @@ impl ApplyJob {
                 let key = Bytes::copy_from_slice(key);
                 response.prev_kv = Some(Box::new(answer::single(key, live, Parts::ALL)));
             }
-            let record = Record::put(newest, at, value, lease);
+            let record = make(newest);
             digest.version(key, &record);
             record
         });
         keyspace.size_bytes +=
-            version_bytes(value) + if pushed.is_new { key_bytes(key) } else { 0 };
+            value_bytes + VERSION_OVERHEAD_BYTES + if pushed.is_new { key_bytes(key) } else { 0 };
         keyspace.tally.puts += 1;
-        keyspace.tally.put_bytes += (key.len() + value.len()) as u64;
-        keyspace.leases.moved(&pushed.key, left, LeaseId(lease));
+        keyspace.tally.put_bytes += key.len() as u64 + value_bytes;
+        keyspace.tally.value_bytes += value_bytes;
+        keyspace.leases.moved(&pushed.key, left, lease);
         keyspace.history.push(at, pushed.key, pushed.kind);
-        response
+        let revision = self.revision();
+        self.respond(ResponseOp::Put { revision, response });
+    }
+
+    /// Rebuilds a value and writes it. Returns false if that has failed; the calls from then on undo the entry.
+    #[inline(never)]
+    fn put_difference(
+        &mut self,
+        keyspace: &mut Keyspace,
+        difference: &ArchivedDifference,
+        prev_kv: bool,
+        steps: &mut Steps,
+    ) -> bool {
+        if !matches!(self.active, Active::Undo(_)) {
+            let at = self.next_revision();
+            if let Some(record) = keyspace.rebuild(difference, at) {
+                let size = record.value().len();
+                let charge = keyspace.reclaim.charge();
+                steps.take_many(REBUILD_STEPS + PUT_STEPS + Steps::of_bytes(size) + charge);
+                keyspace.tally.saved_bytes += (size - difference.frame.len()) as u64;
+                let put = Put {
+                    key: &difference.key,
+                    value_bytes: size as u64,
+                    lease: record.lease(),
+                    at,
+                    prev_kv,
+                };
+                self.put(keyspace, put, |_| record);
+                return true;
+            }
+            (self.active, self.sub) = (Active::Undo(TruncateJob::to_head(keyspace)), 0);
+        }
+        if let Active::Undo(undo) = &mut self.active
+            && undo.run(keyspace, steps)
+        {
+            keyspace.busy = Busy::Failed(self.index.expect("effects need an index"));
+        }
+        false
     }
 
     /// Deletes a key because its lease ends.

@@ -33,7 +33,7 @@ impl Digest {
             record.version() as u64,
             record.lease().0 as u64,
             xxh3_64(key),
-            xxh3_64(record.value()),
+            record.checksum(),
         ]);
     }
 

@@ -61,6 +61,8 @@ pub enum Effect {
     V2(Box<super::v2::Change>),
     /// Writes a version of another store at its own revision. Later effects of the entry continue that revision.
     Copy(Box<super::copy::Version>),
+    /// Sets a live key like [`Effect::Put`]. Unlike the other effects, it can fail at a member whose state is corrupt.
+    Difference(Box<super::difference::Difference>),
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ pub mod request;
 pub mod revision;
 pub mod steps;
 
+pub mod codec;
 mod record;
 pub(crate) mod span;
 
@@ -30,6 +31,8 @@ mod versions;
 pub mod prefetch;
 
 pub mod txn;
+
+pub mod difference;
 
 pub mod apply;
 pub mod auth;
@@ -57,7 +60,9 @@ use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
+use codec::Codec;
 use compact::{Pins, Reclaim};
+use difference::AttemptTable;
 use digest::Digest;
 use history::History;
 use index::{KeyIndex, Pushed};
@@ -97,6 +102,8 @@ enum Busy {
     Free,
     Applying,
     Truncating,
+    /// A difference of this entry did not give its value, and the entry is undone. Only a truncation before it ends this.
+    Failed(Index),
 }
 
 /// Numbers of the effects that a keyspace has applied, for metrics.
@@ -104,6 +111,10 @@ enum Busy {
 pub struct Tally {
     pub puts: u64,
     pub put_bytes: u64,
+    /// Part of `put_bytes` that is values.
+    pub value_bytes: u64,
+    /// Part of `value_bytes` that differences have kept out of the log.
+    pub saved_bytes: u64,
     pub deletions: u64,
     pub leases_granted: u64,
     pub leases_ended: u64,
@@ -134,6 +145,8 @@ pub struct Keyspace {
     /// Pins of cursors. Unlike the others, they can be ended. A read adds one without changing the keyspace.
     cursors: RefCell<Pins>,
     reclaim: Reclaim,
+    codec: Codec,
+    attempts: AttemptTable,
     tally: Tally,
     size_bytes: u64,
     /// Sum of all that was subtracted from `size_bytes`.
@@ -171,6 +184,8 @@ impl Keyspace {
             copied_floor: FLOOR_NONE,
             cursors: RefCell::default(),
             reclaim: Reclaim::default(),
+            codec: Codec::default(),
+            attempts: AttemptTable::default(),
             size_bytes: 0,
             freed_bytes: 0,
             planted: Planted::NOTHING,
@@ -244,6 +259,15 @@ impl Keyspace {
     #[must_use]
     pub fn applied_index(&self) -> Index {
         self.head().index
+    }
+
+    /// Returns the index of the entry that cannot be applied, because a difference does not give its value.
+    #[must_use]
+    pub fn failed_index(&self) -> Option<Index> {
+        match self.busy {
+            Busy::Failed(index) => Some(index),
+            Busy::Free | Busy::Applying | Busy::Truncating => None,
+        }
     }
 
     /// Returns the accounted memory of all versions, of the leases and of the v2 store, in bytes.
@@ -475,6 +499,12 @@ impl TruncateJob {
         while keyspace.head().index > after {
             keyspace.marks.pop_back();
         }
+        TruncateJob::to_head(keyspace)
+    }
+
+    /// Takes back the changes of an incomplete apply, even if its entry is committed.
+    fn to_head(keyspace: &mut Keyspace) -> TruncateJob {
+        let after = keyspace.applied_index();
         keyspace.leases.truncate(after);
         keyspace.v2.truncate(after);
         keyspace.busy = Busy::Truncating;

@@ -8,14 +8,12 @@ use std::cmp::Ordering;
 use std::fmt;
 
 use bytes::Bytes;
-use smallvec::SmallVec;
-use triomphe::ThinArc;
+use triomphe::{Arc, ThinArc};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::revision::Revision;
 use crate::base::LeaseId;
-
-/// A prefix with its value is put together on the stack up to this size.
-const PREFIXED_INLINE_BYTES: usize = 1_024;
+use crate::base::limits::DIFFERENCE_VALUE_BYTES_MIN;
 
 /// A key, stored once.
 #[derive(Clone)]
@@ -115,6 +113,26 @@ const LEASED_PREFIX_BYTES: usize = 8;
 /// Main, create, version, lease and sub.
 const WIDE_PREFIX_BYTES: usize = 4 * 8 + 4;
 
+/// Follows a value that is large enough to become the base of a difference.
+const CHECKSUM_BYTES: usize = 8;
+
+impl Stamp {
+    /// Returns the stamp of the put that follows the key's newest version so far.
+    fn of_put(newest: Option<&Record>, at: Revision, lease: i64) -> Stamp {
+        let (create, version) = match newest.filter(|newest| newest.is_live()) {
+            Some(newest) => (newest.create(), newest.version() + 1),
+            None => (at.main, 1),
+        };
+        Stamp {
+            main: at.main,
+            create,
+            version,
+            lease,
+            sub: at.sub,
+        }
+    }
+}
+
 impl Packed {
     /// The two words of a stamp, but for the lease; `None` when they cannot hold it.
     fn of(stamp: &Stamp) -> Option<Packed> {
@@ -138,6 +156,14 @@ impl Packed {
 
     fn shape(self) -> u64 {
         self.place & ((1 << SHAPE_BITS) - 1)
+    }
+
+    fn prefix_bytes(self) -> usize {
+        match self.shape() {
+            SHAPE_PLAIN => 0,
+            SHAPE_LEASED => LEASED_PREFIX_BYTES,
+            _ => WIDE_PREFIX_BYTES,
+        }
     }
 
     fn main(self) -> i64 {
@@ -167,18 +193,18 @@ pub(super) struct Record(ThinArc<Packed, u8>);
 impl Record {
     /// The version that a put makes out of the key's newest version so far.
     pub(super) fn put(newest: Option<&Record>, at: Revision, value: &[u8], lease: i64) -> Record {
-        let (create, version) = match newest.filter(|newest| newest.is_live()) {
-            Some(newest) => (newest.create(), newest.version() + 1),
-            None => (at.main, 1),
-        };
-        let stamp = Stamp {
-            main: at.main,
-            create,
-            version,
-            lease,
-            sub: at.sub,
-        };
-        Record::new(&stamp, value)
+        Record::new(&Stamp::of_put(newest, at, lease), value)
+    }
+
+    /// Returns the version that a put makes after `self`. `fill` writes its value.
+    pub(super) fn next(
+        &self,
+        at: Revision,
+        lease: i64,
+        value_bytes: usize,
+        fill: impl FnOnce(&mut [u8]),
+    ) -> Record {
+        Record::filled(&Stamp::of_put(Some(self), at, lease), value_bytes, fill)
     }
 
     /// The version that a deletion makes.
@@ -213,36 +239,50 @@ impl Record {
 
     fn new(stamp: &Stamp, value: &[u8]) -> Record {
         match Packed::of(stamp) {
-            Some(packed) if stamp.lease == 0 => {
+            Some(packed) if stamp.lease == 0 && value.len() < DIFFERENCE_VALUE_BYTES_MIN => {
                 Record(ThinArc::from_header_and_slice(packed, value))
             }
+            _ => Record::filled(stamp, value.len(), |room| room.copy_from_slice(value)),
+        }
+    }
+
+    /// Lays out the prefix of the shape, the value that `fill` writes, and its checksum.
+    fn filled(stamp: &Stamp, value_bytes: usize, fill: impl FnOnce(&mut [u8])) -> Record {
+        let mut prefix = [0; WIDE_PREFIX_BYTES];
+        let packed = match Packed::of(stamp) {
+            Some(packed) if stamp.lease == 0 => packed,
             Some(packed) => {
+                prefix[..LEASED_PREFIX_BYTES].copy_from_slice(&stamp.lease.to_le_bytes());
                 let place = packed.place | SHAPE_LEASED;
-                let packed = Packed { place, ..packed };
-                Record::prefixed(packed, &stamp.lease.to_le_bytes(), value)
+                Packed { place, ..packed }
             }
             None => {
-                let packed = Packed {
-                    place: SHAPE_WIDE,
-                    life: 0,
-                };
-                let mut prefix = [0; WIDE_PREFIX_BYTES];
                 let words = [stamp.main, stamp.create, stamp.version, stamp.lease];
                 for (slot, word) in prefix.chunks_exact_mut(8).zip(words) {
                     slot.copy_from_slice(&word.to_le_bytes());
                 }
                 prefix[4 * 8..].copy_from_slice(&stamp.sub.to_le_bytes());
-                Record::prefixed(packed, &prefix, value)
+                Packed {
+                    place: SHAPE_WIDE,
+                    life: 0,
+                }
             }
-        }
-    }
-
-    fn prefixed(packed: Packed, prefix: &[u8], value: &[u8]) -> Record {
-        let mut bytes = SmallVec::<[u8; PREFIXED_INLINE_BYTES]>::new();
-        bytes.reserve_exact(prefix.len() + value.len());
-        bytes.extend_from_slice(prefix);
-        bytes.extend_from_slice(value);
-        Record(ThinArc::from_header_and_slice(packed, &bytes))
+        };
+        let prefix = &prefix[..packed.prefix_bytes()];
+        let has_checksum = value_bytes >= DIFFERENCE_VALUE_BYTES_MIN;
+        let size = prefix.len() + value_bytes + usize::from(has_checksum) * CHECKSUM_BYTES;
+        let mut record = ThinArc::from_header_and_iter(packed, (0..size).map(|_| 0));
+        record.with_arc_mut(|record| {
+            let bytes = Arc::get_mut(record).expect("no other handle exists");
+            let (before, rest) = bytes.slice_mut().split_at_mut(prefix.len());
+            let (value, checksum) = rest.split_at_mut(value_bytes);
+            before.copy_from_slice(prefix);
+            fill(value);
+            if has_checksum {
+                checksum.copy_from_slice(&xxh3_64(value).to_le_bytes());
+            }
+        });
+        Record(record)
     }
 
     /// Returns whether another handle exists.
@@ -321,11 +361,39 @@ impl Record {
     }
 
     pub(super) fn value(&self) -> &[u8] {
-        &self.0.slice[match self.packed().shape() {
-            SHAPE_PLAIN => 0,
-            SHAPE_LEASED => LEASED_PREFIX_BYTES,
-            _ => WIDE_PREFIX_BYTES,
-        }..]
+        self.parts().0
+    }
+
+    /// Returns the XXH3-64 that the value had when it was written. For a small value, that is computed now.
+    #[inline]
+    pub(super) fn checksum(&self) -> u64 {
+        let (value, checksum) = self.parts();
+        checksum.map_or_else(|| xxh3_64(value), |bytes| u64::from_le_bytes(*bytes))
+    }
+
+    /// Returns whether the value still has its checksum.
+    pub(super) fn is_intact(&self) -> bool {
+        let (value, checksum) = self.parts();
+        checksum.is_none_or(|bytes| *bytes == xxh3_64(value).to_le_bytes())
+    }
+
+    #[inline]
+    fn parts(&self) -> (&[u8], Option<&[u8; CHECKSUM_BYTES]>) {
+        let rest = &self.0.slice[self.packed().prefix_bytes()..];
+        match rest.split_last_chunk() {
+            Some((value, checksum)) if value.len() >= DIFFERENCE_VALUE_BYTES_MIN => {
+                (value, Some(checksum))
+            }
+            _ => (rest, None),
+        }
+    }
+
+    /// Returns a copy with one bit of the value flipped, as bad memory would leave it.
+    pub(super) fn corrupted(&self, bit: usize) -> Record {
+        let mut bytes = self.0.slice.to_vec();
+        let value = &mut bytes[self.packed().prefix_bytes()..][..self.value().len()];
+        value[bit / 8 % value.len()] ^= 1 << (bit % 8);
+        Record(ThinArc::from_header_and_slice(self.packed(), &bytes))
     }
 
     /// The value without copying it: the bytes live until the last holder, here or on another core,
@@ -375,8 +443,12 @@ mod tests {
     const HEADER_BYTES: usize = 32;
 
     fn check(stamp: Stamp, expected: u64) {
-        for value in [&b""[..], b"v", &[7; 3 * PREFIXED_INLINE_BYTES]] {
+        let large = DIFFERENCE_VALUE_BYTES_MIN;
+        for size in [0, 1, large - 1, large, large + CHECKSUM_BYTES, 3 * large] {
+            let value = &Vec::from_iter((0..size).map(|at| at as u8))[..];
             let record = Record::new(&stamp, value);
+            assert_eq!(record.checksum(), xxh3_64(value));
+            assert!(record.is_intact() && (size < large || !record.corrupted(size).is_intact()));
             assert_eq!(record.packed().shape(), expected, "{stamp:?}");
             assert_eq!(record.stamp(), stamp);
             assert_eq!(record.value(), value);

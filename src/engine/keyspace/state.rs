@@ -116,6 +116,8 @@ enum Phase {
     Base(Span),
     /// The place of the next change.
     History(u64),
+    /// The value of this main revision no longer has its checksum.
+    Corrupt(i64),
     Done,
 }
 
@@ -157,6 +159,16 @@ impl StateWalk {
         matches!(self.phase, Phase::Done)
     }
 
+    /// Returns the revision of a value that has changed in memory. The walk never passes it: a load would give the value a
+    /// new checksum, and as a base it would then stop the other members.
+    #[must_use]
+    pub fn corrupt_revision(&self) -> Option<i64> {
+        match self.phase {
+            Phase::Corrupt(revision) => Some(revision),
+            _ => None,
+        }
+    }
+
     /// Shows versions for what is left of the slice, until `show` breaks after taking one, or until all
     /// were shown.
     pub fn run(
@@ -164,6 +176,25 @@ impl StateWalk {
         keyspace: &Keyspace,
         steps: &mut Steps,
         show: &mut dyn FnMut(StateVersion<'_>) -> ControlFlow<()>,
+    ) {
+        let mut corrupt = None;
+        self.walk(keyspace, steps, &mut |key, record| {
+            if !record.is_intact() {
+                corrupt = Some(record.main());
+                return ControlFlow::Break(());
+            }
+            show(StateVersion::of(key, record))
+        });
+        if let Some(revision) = corrupt {
+            self.phase = Phase::Corrupt(revision);
+        }
+    }
+
+    fn walk(
+        &mut self,
+        keyspace: &Keyspace,
+        steps: &mut Steps,
+        show: &mut impl FnMut(&[u8], &Record) -> ControlFlow<()>,
     ) {
         if let Phase::Base(rest) = &mut self.phase {
             if !walk_base(keyspace, self.mark.floor, rest, steps, show) {
@@ -194,7 +225,7 @@ impl StateWalk {
                 return;
             }
             *place += 1;
-            if show(StateVersion::of(key.bytes(), record)).is_break() {
+            if show(key.bytes(), record).is_break() {
                 return;
             }
         }
@@ -229,7 +260,7 @@ fn walk_base(
     floor: i64,
     rest: &mut Span,
     steps: &mut Steps,
-    show: &mut dyn FnMut(StateVersion<'_>) -> ControlFlow<()>,
+    show: &mut impl FnMut(&[u8], &Record) -> ControlFlow<()>,
 ) -> bool {
     // Before the first revision nothing was written.
     if floor <= FIRST_MAIN {
@@ -249,7 +280,7 @@ fn walk_base(
             return ControlFlow::Continue(());
         };
         steps.take_many(BASE_STEPS + Steps::of_bytes(record.value().len()));
-        if show(StateVersion::of(key.bytes(), record)).is_break() {
+        if show(key.bytes(), record).is_break() {
             stopped = Some(Bound::Excluded(stop_at(key)));
             return ControlFlow::Break(());
         }

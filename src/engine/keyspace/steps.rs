@@ -7,6 +7,10 @@
 
 /// To write a version by a put, beside what [`Steps::of_bytes`] says of its value and what it pays for reclaim.
 pub const PUT_STEPS: usize = 4;
+/// To make a difference, beside what [`Steps::of_bytes`] says of its value and its base.
+pub const DIFFERENCE_STEPS: usize = 12;
+/// To rebuild a value from a difference, beside its put.
+pub const REBUILD_STEPS: usize = 4;
 /// To write a tombstone, beside what it pays for reclaim.
 pub const DELETE_STEPS: usize = 3;
 /// To take back a version, for a truncation.

@@ -6,7 +6,7 @@
 //! the transaction's earlier operations, because etcd lets some of them meet on one key. A plan without
 //! effects changes nothing and needs no entry. Changes nothing itself.
 
-mod earlier;
+pub(super) mod earlier;
 mod usage;
 
 use std::ops::ControlFlow;

@@ -313,6 +313,12 @@ pub enum Notice {
          whether a majority follows that leader"
     )]
     Diverged(Index),
+    /// A difference of the entry at this index did not give its value.
+    #[error(
+        "cannot rebuild a value of entry {0}: the key's previous value differs from the leader's. This member has \
+         stopped serving requests, and waits to see whether a majority follows a leader without it"
+    )]
+    RebuildFailed(Index),
     /// An automatic compaction begins.
     #[error("compacting history up to revision {revision} (--auto-compaction-retention)")]
     Compacting {
@@ -488,6 +494,19 @@ pub enum EndReason {
         leader: MemberId,
         outcome: DivergenceOutcome,
     },
+    /// A difference did not give its value, and no other member leads.
+    #[error(
+        "cannot rebuild a value of entry {index}, and no other member leads: this member's memory or data is corrupt. It \
+         keeps its data. Start it again, which reads the values from the disk. If that fails too and no other member \
+         can lead, run `kontiki verify`, and restore a snapshot or use `kontiki recover --salvage NEW_DIRECTORY`"
+    )]
+    RebuildFailed { index: Index },
+    /// A value no longer has its checksum.
+    #[error(
+        "the value of revision {revision} has changed in memory, so no checkpoint was written. Check this machine's \
+         memory, and start the member again, which reads the value from the disk"
+    )]
+    CorruptValue { revision: i64 },
     /// The member has dropped its keys for a received checkpoint, and cannot load that checkpoint.
     #[error(
         "cannot load the received checkpoint at index {index} from the data directory: check the disk, and start the \

@@ -297,6 +297,10 @@ impl Shard {
         steps: &mut Steps,
         effects: &mut Effects,
     ) {
+        if !self.is_fenced() {
+            // The replay may have failed.
+            self.check_rebuilds(now, effects);
+        }
         if let Some(fence) = &mut self.group.fence {
             return group::fence::handle(fence, event, now, effects);
         }

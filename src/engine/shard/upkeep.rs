@@ -28,6 +28,10 @@ impl Shard {
         }
         let [for_reclaim, for_checkpoint, for_reads] = self.reserve_steps(steps);
         self.advance_head(now, steps);
+        self.check_rebuilds(now, effects);
+        if self.is_fenced() {
+            return;
+        }
         // What was appended leaves in this turn, and what was evaluated without an entry asks for its round.
         self.flush_consensus(now);
         steps.put_back(for_reads);

@@ -285,6 +285,11 @@ impl Shard {
         &self.state.keyspace
     }
 
+    /// See [`Keyspace::corrupt_value`].
+    pub fn corrupt_value(&mut self, key: &[u8], bit: usize) -> bool {
+        self.state.keyspace.corrupt_value(key, bit)
+    }
+
     /// Members, alarms and version, for checks from outside.
     #[must_use]
     pub fn cluster(&self) -> &ClusterState {

@@ -71,10 +71,12 @@ pub enum Cut {
 impl Damage {
     /// Whether the disk has lost what was written. Otherwise the checksums are valid: what is read is what was
     /// written, by another version of the program or into a file of the same name, and nothing is repaired
-    /// by losing it. An intact log that lacks its checkpoint is a loss too.
+    /// by losing it. An intact log that lacks its checkpoint, or the base of a difference, is a loss too.
     #[must_use]
     pub fn is_loss(&self) -> bool {
-        self.evidence != Evidence::Checksums || self.missing_base().is_some()
+        self.evidence != Evidence::Checksums
+            || self.missing_base().is_some()
+            || matches!(self.cause, Cause::Difference(_))
     }
 
     /// The index of the checkpoint behind which the log goes on, and which is not there.
@@ -138,6 +140,9 @@ pub enum Cause {
     /// A commit that says of itself what cannot be.
     #[error("commit {0}: {1}")]
     Content(CommitSequence, ContentError),
+    /// An entry of the commit, which the caller has failed to apply.
+    #[error("cannot rebuild a value of entry {0} from the key's previous value")]
+    Difference(Index),
     /// Both header pages of a segment.
     #[error("both copies of the segment header are invalid")]
     HeaderLost,

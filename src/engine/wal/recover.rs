@@ -83,6 +83,7 @@ pub struct Recovery {
     parted: bool,
     /// Whether an empty log is no sign of damage.
     was_cut: bool,
+    failed: Option<(Term, Index)>,
     /// Whether there was a segment once.
     has_begun: bool,
     note: Option<CommitNote>,
@@ -250,6 +251,7 @@ impl Recovery {
             checkpoint: None,
             parted: false,
             was_cut: false,
+            failed: None,
             has_begun: false,
             note: None,
             noted_end: None,
@@ -302,6 +304,12 @@ impl Recovery {
     /// followed: that nothing is left of it, or less than the checkpoint holds, is no further damage.
     pub fn was_cut(&mut self) {
         self.was_cut = true;
+    }
+
+    /// The entry with this term and index cannot be applied, so its commit counts as damage. Only for an operator's
+    /// commands: the record is intact, and a start must not cut it.
+    pub fn failed_at(&mut self, term: Term, index: Index) {
+        self.failed = Some((term, index));
     }
 
     /// The log has had a segment: that none is left is damage, and not a log that never began.

@@ -58,7 +58,7 @@ fn inspect_shard(member: &Member, text: &mut String) -> Result<ShardReport, Offl
     let mut shard = ShardReport {
         last_index: found.last_index.0,
         commit_index: found.hard_state.commit.0,
-        checkpoint_bytes: found.checkpoint.as_ref().map(|file| file.size_bytes),
+        checkpoint_bytes: found.checkpoint.map(|(_, size_bytes)| size_bytes),
         last_entry: None,
     };
     text.push_str(&member.heading());
@@ -86,10 +86,8 @@ fn inspect_shard(member: &Member, text: &mut String) -> Result<ShardReport, Offl
              index on: kontiki recover --accept-cut",
             loss.first_lost, loss.last_known
         );
-    } else if member.known.rebuild.is_none() {
-        // Frees its memory for the replay.
-        drop(found.checkpoint);
-        let (mut state, committed) = member.replay_intact()?;
+    } else if let (None, Some(intact)) = (&member.known.rebuild, found.state) {
+        let (mut state, committed) = (intact.whole, intact.committed_revision);
         let last = shard.last_entry.insert(LastEntry {
             term: state.position().term.0,
             revision: state.committed_revision(),
@@ -113,12 +111,11 @@ fn describe(member: &Member, found: &Found, text: &mut String) {
         identity.member, identity.name, identity.cluster, identity.created_by
     );
     match &found.checkpoint {
-        Some(checkpoint) => {
-            let mark = checkpoint.origin.mark;
+        Some((mark, size_bytes)) => {
             let _ = writeln!(
                 text,
-                "checkpoint  index {}, revision {}, compacted up to {}, {} bytes",
-                mark.index, mark.revision, mark.floor, checkpoint.size_bytes
+                "checkpoint  index {}, revision {}, compacted up to {}, {size_bytes} bytes",
+                mark.index, mark.revision, mark.floor
             );
         }
         None => text.push_str("checkpoint  none\n"),

@@ -4,24 +4,24 @@ use std::io;
 use std::path::PathBuf;
 use std::rc::Rc;
 
-use kontiki_datadir::checkpoint::{Loaded, Unusable, load_newest};
+use kontiki_datadir::checkpoint::{Unusable, load_newest};
 use kontiki_datadir::directory::{DataDirectory, DirectoryError, check_readable, exists};
 use kontiki_datadir::held::HeldFile;
 use kontiki_datadir::identity::{self, Identity, IdentityError};
 use kontiki_datadir::known::{self, KnownError};
 use kontiki_datadir::partial::PartialCopy;
 use kontiki_datadir::restored;
-use kontiki_datadir::survey::{SurveyError, log_files, read_log, read_segments};
+use kontiki_datadir::survey::{SurveyError, log_files, read_segments};
 use kontiki_engine::base::limits::{SEGMENT_SIZE_BYTES, SLICE_STEPS_MAX};
 use kontiki_engine::base::{HardState, Index, ShardId};
-use kontiki_engine::checkpoint::Restored;
+use kontiki_engine::keyspace::state::StateMark;
 use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::raft::{Membership, Position};
 use kontiki_engine::shard::event::{KnownMembers, UnknownRow};
 use kontiki_engine::shard::held::Held;
 use kontiki_engine::shard::replay::{Replayed, Replayer};
 use kontiki_engine::shard::restart::{self, Cause, Failure, Restart, Step};
-use kontiki_engine::wal::{Damage, Geometry, LogIdentity, Outcome, Recovered, UnreadablePages};
+use kontiki_engine::wal::{Damage, Geometry, LogIdentity, Recovered, UnreadablePages};
 use kontiki_replica::driver::recovery::describe_loss;
 
 use crate::config::Config;
@@ -76,7 +76,10 @@ pub(super) struct Loss {
 pub(super) struct Found {
     /// End of the newest intact checkpoint.
     pub(super) base: Position,
-    pub(super) checkpoint: Option<Restored>,
+    /// Its position and size.
+    pub(super) checkpoint: Option<(StateMark, u64)>,
+    /// `None` after a loss.
+    pub(super) state: Option<IntactState>,
     pub(super) hard_state: HardState,
     pub(super) last_index: Index,
     /// Damage that costs nothing, because the checkpoint has what was there.
@@ -85,6 +88,14 @@ pub(super) struct Found {
     /// Damaged checkpoints that are newer than the intact one.
     pub(super) unusable: Vec<Unusable>,
     pub(super) loss: Option<Loss>,
+}
+
+/// Result of the replay of an intact log.
+pub(super) struct IntactState {
+    /// State with all entries, committed or not.
+    pub(super) whole: Replayed,
+    /// Highest revision that the member knows to be committed.
+    pub(super) committed_revision: i64,
 }
 
 /// A shard of a member that does not run. Its directories are locked until this is dropped.
@@ -168,54 +179,10 @@ impl Member {
 
     /// Returns the state with everything that the log has, committed or not as far as this member knows.
     pub(super) fn replay(&self) -> Result<Replayed, OfflineError> {
-        if self.known.rebuild.is_some() || self.examine()?.loss.is_some() {
-            return Err(OfflineError::Damaged);
+        match (&self.known.rebuild, self.examine()?.state) {
+            (None, Some(state)) => Ok(state.whole),
+            _ => Err(OfflineError::Damaged),
         }
-        Ok(self.replay_intact()?.0)
-    }
-
-    /// Like [`Self::replay`], for data in which [`Self::examine`] has found no loss.
-    /// Also returns the highest revision that the member knows to be committed.
-    pub(super) fn replay_intact(&self) -> Result<(Replayed, i64), OfflineError> {
-        let loaded = self.load_checkpoint()?;
-        let mut replayer = Replayer::default();
-        let mut begin = (Index(0), None);
-        if let Some(restored) = loaded.restored {
-            let index = restored.origin.id().index;
-            let replayed = Replayed::from_checkpoint(restored, loaded.source)?;
-            begin = (index, replayed.recovers_after(loaded.led_to));
-            replayer = Replayer::after(replayed);
-        }
-        let mut take = |piece| {
-            replayer.take([piece]);
-            while !replayer.run(&mut Steps::new(SLICE_STEPS_MAX)) {}
-        };
-        let recovered = read_log(
-            &self.log,
-            self.geometry,
-            self.log_identity(),
-            begin,
-            self.known.just_cut,
-            &mut take,
-        )?;
-        if let Outcome::Corrupt(_) = recovered.outcome {
-            return Err(OfflineError::Damaged);
-        }
-        let committed = replayer.finish(HardState {
-            commit: recovered.hard_state.commit.min(recovered.last_index),
-            ..recovered.hard_state
-        });
-        let revision = committed.committed_revision();
-        let whole = Replayer::after(committed).finish(HardState {
-            commit: recovered.last_index,
-            ..recovered.hard_state
-        });
-        Ok((whole, revision))
-    }
-
-    fn load_checkpoint(&self) -> Result<Loaded, DirectoryError> {
-        let cluster = self.identity.cluster;
-        load_newest(&self.checkpoints, cluster, self.shard, &self.held)
     }
 
     pub(super) fn log_identity(&self) -> LogIdentity {
@@ -229,9 +196,32 @@ impl Member {
 
     /// Reads everything, and returns the intact state and the first loss.
     pub(super) fn examine(&self) -> Result<Found, OfflineError> {
-        let loaded = self.load_checkpoint()?;
+        let found = self.read(None)?;
+        let state = found.state.as_ref();
+        let Some(failed) = state.and_then(|state| state.whole.failed_entry()) else {
+            return Ok(found);
+        };
+        // Two states may not fit in memory.
+        drop(found);
+        self.read(Some(failed))
+    }
+
+    /// Makes one pass over the files. The commit of the `failed` entry counts as damage.
+    fn read(&self, failed: Option<Position>) -> Result<Found, OfflineError> {
+        let loaded = load_newest(
+            &self.checkpoints,
+            self.identity.cluster,
+            self.shard,
+            &self.held,
+        )?;
         let checkpoints = loaded.checkpoints();
         let base = checkpoints.base();
+        let restored = loaded.restored;
+        let checkpoint = restored
+            .as_ref()
+            .map(|file| (file.origin.mark, file.size_bytes));
+        let first = restored.map(|restored| Replayed::from_checkpoint(restored, loaded.source));
+        let mut replayer = first.transpose()?.map(Replayer::after).unwrap_or_default();
         let files = log_files(&self.log, self.geometry, self.log_identity())?;
         let mut restart =
             Restart::without_cuts(self.identity.member, self.known.clone(), self.held);
@@ -246,7 +236,17 @@ impl Member {
         };
         let ((hard_state, last_index, covered, unreadable), loss) = loop {
             match step {
-                Step::Replay(recovery) | Step::Survey(recovery) => {
+                Step::Replay(mut recovery) => {
+                    if let Some(Position { term, index }) = failed {
+                        recovery.failed_at(term, index);
+                    }
+                    let result = read_segments(&self.log, *recovery, &mut |piece| {
+                        replayer.take([piece]);
+                        while !replayer.run(&mut Steps::new(SLICE_STEPS_MAX)) {}
+                    })?;
+                    step = restart.read(result, &Membership::default());
+                }
+                Step::Survey(recovery) => {
                     let result = read_segments(&self.log, *recovery, &mut drop)?;
                     step = restart.read(result, &Membership::default());
                 }
@@ -265,7 +265,10 @@ impl Member {
         };
         Ok(Found {
             base,
-            checkpoint: loaded.restored,
+            checkpoint,
+            state: loss
+                .is_none()
+                .then(|| IntactState::new(replayer, hard_state, last_index)),
             hard_state,
             last_index,
             covered,
@@ -273,6 +276,20 @@ impl Member {
             unusable: loaded.unusable,
             loss,
         })
+    }
+}
+
+impl IntactState {
+    fn new(replayer: Replayer, hard_state: HardState, last_index: Index) -> IntactState {
+        let through = |commit| HardState {
+            commit,
+            ..hard_state
+        };
+        let committed = replayer.finish(through(hard_state.commit.min(last_index)));
+        IntactState {
+            committed_revision: committed.committed_revision(),
+            whole: Replayer::after(committed).finish(through(last_index)),
+        }
     }
 }
 

@@ -203,9 +203,7 @@ impl Group {
             }
             // Messages and responses about the removal leave first.
             Some(EndReason::Removed) => self.removed = true,
-            Some(reason @ (EndReason::OtherDirectory | EndReason::CheckpointUnreadable { .. })) => {
-                fatal(reason)
-            }
+            Some(reason) => fatal(reason),
         }
     }
 

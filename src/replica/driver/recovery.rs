@@ -428,7 +428,7 @@ async fn replay(
 fn walk(directory: &Path, recovery: Recovery, core: &Sender<Walk>, applied: &mpsc::Receiver<u64>) {
     let (mut batch, mut unapplied_bytes) = (Batch::default(), 0);
     let result = read_segments(directory, recovery, &mut |piece| {
-        batch.size_bytes += piece.size_bytes();
+        batch.size_bytes += piece.rebuilt_bytes();
         batch.pieces.push(piece);
         if batch.size_bytes < RECOVERY_BATCH_BYTES && batch.pieces.len() < RECOVERY_BATCH_PIECES_MAX
         {

@@ -12,10 +12,10 @@ use crate::cluster::group::{Group, TIME_MAX, eventually, program, put, wait_for,
 
 const FIRST: &str = "checkpoints/received-0000000000000002";
 const ROOT: &str = "--user=root:pw";
-const SEGMENT: &str = "shard-0/wal/0000000000000001.wal";
+pub(super) const SEGMENT: &str = "shard-0/wal/0000000000000001.wal";
 
 /// Runs a command on the directory of a stopped member. Returns its exit code and its output.
-fn offline(group: &Group, member: usize, words: &[&str]) -> (Option<i32>, String) {
+pub(super) fn offline(group: &Group, member: usize, words: &[&str]) -> (Option<i32>, String) {
     let mut command = Command::new(program());
     command.args(words).arg("--data-dir");
     let output = command.arg(&group.options[member].data_dir).output();
@@ -40,7 +40,7 @@ fn assert_serves(group: &Group, member: usize, key: &str, value: &str) {
     assert_eq!(found.as_deref().map(str::trim), Ok(value));
 }
 
-fn stop(group: &mut Group, member: usize) {
+pub(super) fn stop(group: &mut Group, member: usize) {
     let server = group.servers[member].take().expect("it runs");
     assert!(server.terminate(TIME_MAX).expect("an end").success());
 }

@@ -9,6 +9,7 @@ mod birth;
 mod budgets;
 mod certificates;
 mod damaged_files;
+mod differences;
 mod follow;
 pub(crate) mod group;
 mod host_memory;

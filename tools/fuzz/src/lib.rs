@@ -74,6 +74,7 @@ fn weigh(effects: &[ArchivedEffect]) -> u64 {
             }
             ArchivedEffect::DeleteRange { key, range_end } => sum(key) + sum(range_end),
             ArchivedEffect::Copy(version) => sum(&version.key) + sum(&version.value),
+            ArchivedEffect::Difference(put) => sum(&put.key) + sum(&put.frame),
             ArchivedEffect::V2(change) => sum(&change.item.path),
             ArchivedEffect::Compact { revision } => revision.to_native().unsigned_abs() % 7,
             ArchivedEffect::GrantLease { id, ttl_seconds }

@@ -21,11 +21,11 @@ static NOTHING: Earlier = Earlier {
 
 /// Place for an index that most plans never need.
 #[derive(Debug, Default)]
-pub(super) struct LazyEarlier(Option<Box<Earlier>>);
+pub(in crate::keyspace) struct LazyEarlier(Option<Box<Earlier>>);
 
 impl LazyEarlier {
     /// Adds the effects since the last call, and returns the index.
-    pub(super) fn of(&mut self, effects: &[Effect], steps: &mut Steps) -> &Earlier {
+    pub(in crate::keyspace) fn of(&mut self, effects: &[Effect], steps: &mut Steps) -> &Earlier {
         if effects.is_empty() {
             return &NOTHING;
         }
@@ -36,7 +36,7 @@ impl LazyEarlier {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Earlier {
+pub(in crate::keyspace) struct Earlier {
     /// Number of effects in the index.
     indexed: usize,
     /// Place of the last put of each key.
@@ -61,7 +61,7 @@ impl Earlier {
     }
 
     /// Returns the place of the last put of a key.
-    pub(super) fn put_of(&self, key: &[u8]) -> Option<usize> {
+    pub(in crate::keyspace) fn put_of(&self, key: &[u8]) -> Option<usize> {
         self.puts.get(key).copied()
     }
 
@@ -73,7 +73,7 @@ impl Earlier {
         puts.map_while(|(key, place)| (!span.ends_before(key)).then_some(*place))
     }
 
-    pub(super) fn is_deleted(&self, key: &[u8]) -> bool {
+    pub(in crate::keyspace) fn is_deleted(&self, key: &[u8]) -> bool {
         self.deleted.end_of(key).is_some()
     }
 

@@ -21,7 +21,7 @@ use crate::wal::{StageError, Staged};
 #[derive(Default)]
 pub(crate) struct IncomingEntries {
     pub(crate) batches: Vec<Records>,
-    /// Entries that change the cluster, or that this member has forwarded.
+    /// Entries that change the cluster, have differences, or were forwarded by this member.
     pub(crate) notable: VecDeque<(Index, EntryFacts)>,
 }
 
@@ -160,7 +160,7 @@ impl Shard {
     /// Appends the first entries of a term: the no-op that commits earlier entries, and this member's attributes.
     fn begin_term(&mut self) {
         self.requests.closed.clear();
-        let appended = self.append(&EntryBody::Noop, None);
+        let appended = self.append(&EntryBody::Noop, 0, None);
         let (index, _) = appended.expect("the log has room for an election's entries");
         self.state.append_changes(index, []);
         let member = self.settings.member.clone();
@@ -238,10 +238,12 @@ impl Shard {
         settled && self.state.cluster.is_member(self.raft.id())
     }
 
-    /// Puts an entry at the end of the log. The caller applies it. `change` is what it means to consensus.
+    /// Puts an entry at the end of the log. The caller applies it. `saved_bytes` is what its differences save, and
+    /// `change` what it means to consensus.
     pub(in crate::shard) fn append(
         &mut self,
         body: &EntryBody,
+        saved_bytes: u64,
         change: Option<&Change>,
     ) -> Result<(Index, Staged), Refusal> {
         let (term, index) = self.raft.next_position().ok_or(Refusal::NoLeader)?;
@@ -253,7 +255,7 @@ impl Shard {
                     StageError::Full { .. } => Refusal::TooManyRequests,
                     StageError::Encode(_) => Refusal::TooLarge,
                 })?;
-        let size_bytes = staged.size_bytes as u64;
+        let size_bytes = staged.size_bytes as u64 + saved_bytes;
         if self.group.has_peers {
             self.group.traffic.count_entry(self.requests.pending.now);
         }
@@ -276,7 +278,7 @@ impl Shard {
         change: ClusterChange,
     ) -> Result<Index, Refusal> {
         let body = EntryBody::Cluster(vec![ClusterEffect::from(&change)]);
-        let (index, _) = self.append(&body, change.raft_change().as_ref())?;
+        let (index, _) = self.append(&body, 0, change.raft_change().as_ref())?;
         self.state.append_changes(index, [change]);
         Ok(index)
     }
@@ -311,6 +313,7 @@ impl Shard {
                     !matches!(change, ClusterChange::Auth(auth::Change::Revoke { .. }))
                 });
             }
+            self.state.applier.note_saved(index, facts.saved_bytes);
             let forwards = &mut self.requests.forwards;
             if let Some(write) = facts
                 .forward

@@ -1,4 +1,4 @@
-//! The end of a member whose state differs from its leader's.
+//! The end of a member whose state differs from its leader's: by its digest, or because a difference does not give its value.
 //!
 //! Either state may be corrupt. So the follower stops taking part, and so does every follower that disagrees. After a
 //! while it asks the leader for a read index, without counting itself. A response proves that a majority still follows
@@ -7,6 +7,8 @@
 //!
 //! The leader must have led throughout. After a step-down, it could resume its term with a follower that has ended for
 //! the same mismatch, and has just restarted.
+//!
+//! A member that leads, or has just started, first waits for the heartbeat of another leader.
 
 use std::time::Duration;
 
@@ -25,12 +27,14 @@ const COMPARISON: Duration = Duration::from_secs(2);
 
 pub(crate) struct Fence {
     index: Index,
-    leader: MemberId,
+    /// `None` until a heartbeat names the leader.
+    leader: Option<MemberId>,
     /// Request for a read index, in the leader's term.
     request: Message,
-    /// Time from which each tick sends the request.
-    asks_from: Instant,
-    ends: Instant,
+    /// Time for which the leader must last. Each tick then sends the request, for as long again.
+    span: Duration,
+    /// Start of the first span, or of the wait for a leader.
+    began: Instant,
     /// Time of the leader's last heartbeat, before any silence of `silence_max`.
     heard: Instant,
     silence_max: Duration,
@@ -41,13 +45,17 @@ pub(crate) struct Fence {
 impl Fence {
     /// Returns the outcome once it is known.
     fn decide(&mut self, event: &Event<'_>, now: Instant) -> Option<DivergenceOutcome> {
-        match event {
-            Event::Stop => return Some(DivergenceOutcome::Stopped),
-            Event::Peer {
-                from,
-                message: PeerMessage::Raft { message, .. },
-                ..
-            } if *from == self.leader && now.since(self.heard) < self.silence_max => {
+        if let Event::Peer {
+            from,
+            message: PeerMessage::Raft { message, .. },
+            ..
+        } = event
+        {
+            let is_heartbeat = matches!(message.body, Body::Heartbeat(_));
+            if self.leader.is_none() && is_heartbeat && message.term >= self.request.term {
+                (self.leader, self.request.term) = (Some(*from), message.term);
+                (self.began, self.heard) = (now, now);
+            } else if self.leader == Some(*from) && now.since(self.heard) < self.silence_max {
                 if self.proves_majority(message) {
                     return Some(DivergenceOutcome::Outvoted);
                 }
@@ -58,9 +66,11 @@ impl Fence {
                     _ => {}
                 }
             }
-            _ => {}
         }
-        (now >= self.ends).then_some(DivergenceOutcome::NoMajority)
+        match event {
+            Event::Stop => Some(DivergenceOutcome::Stopped),
+            _ => (now >= self.began + 2 * self.span).then_some(DivergenceOutcome::NoMajority),
+        }
     }
 
     fn proves_majority(&self, message: &Message) -> bool {
@@ -92,10 +102,29 @@ impl Shard {
         if ours.is_none_or(|ours| ours.0 == theirs.digest) {
             return;
         }
+        self.fence(index, now, effects);
+        effects.notices.push(Notice::Diverged(index));
+    }
+
+    /// Fences this member if an entry cannot be applied. Without peers it ends at once.
+    #[inline]
+    pub(in crate::shard) fn check_rebuilds(&mut self, now: Instant, effects: &mut Effects) {
+        let Some(index) = self.state.keyspace.failed_index() else {
+            return;
+        };
+        self.fence(index, now, effects);
+        match self.group.has_peers {
+            true => effects.notices.push(Notice::RebuildFailed(index)),
+            false => effects.end = Some(EndReason::RebuildFailed { index }),
+        }
+    }
+
+    #[cold]
+    fn fence(&mut self, index: Index, now: Instant, effects: &mut Effects) {
         let span = TIMEOUTS * self.raft.timeout_ceiling() + COMPARISON;
         self.group.fence = Some(Fence {
             index,
-            leader: self.raft.leader().unwrap_or_default(),
+            leader: self.raft.leader().filter(|id| *id != self.raft.id()),
             request: Message {
                 term: self.raft.term(),
                 incarnation: self.raft.incarnation(),
@@ -104,14 +133,13 @@ impl Shard {
                     standing: Standing::Rebuilding,
                 },
             },
-            asks_from: now + span,
-            ends: now + 2 * span,
+            span,
+            began: now,
             heard: now,
             silence_max: span / 2,
             trusts_heartbeats: self.settings.planted.has(Defect::OutvotedByLeaderAlone),
         });
         self.requests.bulk.reject_all(&mut effects.answers);
-        effects.notices.push(Notice::Diverged(index));
     }
 
     /// Returns whether this member has diverged. It then refuses all requests, acknowledges nothing and writes nothing.
@@ -129,16 +157,22 @@ pub(in crate::shard) fn handle(
     effects: &mut Effects,
 ) {
     if let Some(outcome) = fence.decide(&event, now) {
-        effects.end = Some(EndReason::Diverged {
-            index: fence.index,
-            leader: fence.leader,
-            outcome,
+        let index = fence.index;
+        effects.end = Some(match fence.leader {
+            Some(leader) => EndReason::Diverged {
+                index,
+                leader,
+                outcome,
+            },
+            None => EndReason::RebuildFailed { index },
         });
     }
-    if matches!(event, Event::Tick { .. }) && now >= fence.asks_from {
+    if let (Event::Tick { .. }, Some(leader)) = (&event, fence.leader)
+        && now >= fence.began + fence.span
+    {
         let (message, records) = (fence.request.clone(), Vec::new());
         let request = PeerMessage::Raft { message, records };
-        effects.messages.push((fence.leader, request));
+        effects.messages.push((leader, request));
     }
     if let Event::Requests(batch) = event {
         let refusals = batch.drain(..);
@@ -170,10 +204,10 @@ mod tests {
         let (context, standing) = (ReadContext(5), Standing::Rebuilding);
         Fence {
             index: Index(9),
-            leader: MemberId(1),
+            leader: Some(MemberId(1)),
             request: message(3, Body::ReadRequest { context, standing }),
-            asks_from: Instant(6),
-            ends: Instant(12),
+            span: Duration::from_nanos(6),
+            began: Instant(0),
             heard: Instant(6),
             silence_max: Duration::from_nanos(3),
             trusts_heartbeats: false,

@@ -407,7 +407,7 @@ impl Shard {
     /// Whether the leader's entries may come: neither the disk nor the apply is far behind.
     pub(in crate::shard) fn has_room_for_entries(&self) -> bool {
         self.storage.log.staged_bytes() < SHARD_STAGED_BYTES_MAX / 2
-            && self.state.applier.size_bytes() < SHARD_STAGED_BYTES_MAX
+            && self.state.applier.rebuilt_bytes() < SHARD_STAGED_BYTES_MAX
     }
 }
 
@@ -434,7 +434,7 @@ fn check_records(
         }
         let mut facts = EntryFacts::check(&record).ok()?;
         facts.forward.take_if(|forward| forward.member != own);
-        if facts.forward.is_some() || !facts.changes.is_empty() {
+        if facts.forward.is_some() || !facts.changes.is_empty() || facts.saved_bytes > 0 {
             notable.push_back((index, facts));
         }
     }

@@ -210,7 +210,7 @@ impl Shard {
     ) -> Result<Index, Refusal> {
         let body = EntryBody::Cluster(changes.iter().map(ClusterEffect::from).collect());
         let raft_change = changes.iter().find_map(ClusterChange::raft_change);
-        let (index, _) = self.append(&body, raft_change.as_ref())?;
+        let (index, _) = self.append(&body, 0, raft_change.as_ref())?;
         self.state.append_changes(index, changes);
         Ok(index)
     }

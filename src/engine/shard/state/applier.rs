@@ -32,6 +32,9 @@ pub(crate) struct Applier {
     /// Number and size of the entries in the queue.
     count: u64,
     size_bytes: u64,
+    /// Bytes that differences save, for each entry in the queue that has any, and their sum.
+    saved: VecDeque<(Index, u64)>,
+    saved_bytes: u64,
     /// Writes of entries in the queue, in the order of the log.
     own: VecDeque<(Index, OwnWrite)>,
     job: Option<Job>,
@@ -96,17 +99,30 @@ impl Applier {
         self.own.push_back((index, write));
     }
 
-    /// Bytes of the entries that wait.
+    /// Notes by how much the queued entry at `index` grows when its differences are rebuilt.
+    pub(crate) fn note_saved(&mut self, index: Index, saved_bytes: u64) {
+        if saved_bytes > 0 {
+            self.saved.push_back((index, saved_bytes));
+            self.saved_bytes += saved_bytes;
+        }
+    }
+
+    /// Returns the memory of the entries that wait.
     pub(crate) fn size_bytes(&self) -> u64 {
         self.size_bytes
     }
 
-    /// Returns about the last entry within the first `size_bytes` of those that wait. `None` if all are within.
-    pub(crate) fn last_within(&self, size_bytes: u64) -> Option<Index> {
-        if self.size_bytes <= size_bytes {
+    /// Returns the size that the waiting entries would have with whole values. It measures the work that is left.
+    pub(crate) fn rebuilt_bytes(&self) -> u64 {
+        self.size_bytes + self.saved_bytes
+    }
+
+    /// Returns about the last entry within the first `rebuilt_bytes` of those that wait. `None` if all are within.
+    pub(crate) fn last_within(&self, rebuilt_bytes: u64) -> Option<Index> {
+        if self.rebuilt_bytes() <= rebuilt_bytes {
             return None;
         }
-        let count = self.count * size_bytes / self.size_bytes;
+        let count = self.count * rebuilt_bytes / self.rebuilt_bytes();
         Some(Index(self.queue.front()?.indexes().0.0 + count))
     }
 
@@ -131,6 +147,9 @@ impl Applier {
             }
         }
         self.own.retain(|(index, _)| *index <= after);
+        while let Some((_, saved_bytes)) = self.saved.pop_back_if(|(index, _)| *index > after) {
+            self.saved_bytes -= saved_bytes;
+        }
         // A plan has changed nothing.
         self.job
             .take_if(|job| matches!(job, Job::Plan(_, entry, _) if entry.index > after));
@@ -241,6 +260,9 @@ impl Applier {
             if !steps.take_many(ENTRY_STEPS) {
                 return (place, false);
             }
+            if let Some((_, saved_bytes)) = self.saved.pop_front_if(|(saved, _)| *saved == index) {
+                self.saved_bytes -= saved_bytes;
+            }
             let body = || records.bytes().slice_ref(body);
             let is_done = match self.own.pop_front_if(|(own, _)| *own == index) {
                 Some((_, write)) => {
@@ -342,7 +364,13 @@ impl Applier {
 /// Begins to apply an entry with the plan of its write. The plan gives the response only if its effects are those of
 /// the entry.
 fn apply_planned(keyspace: &mut Keyspace, entry: &Unapplied, plan: Option<Plan>) -> ApplyJob {
-    match plan.filter(|plan| entry.body.effects() == plan.effects.as_slice()) {
+    let logged = entry.body.effects();
+    let is_logged = |plan: &Plan| {
+        let mut pairs = logged.iter().zip(&plan.effects);
+        logged.len() == plan.effects.len()
+            && pairs.all(|(logged, planned)| logged.is_logged_form_of(planned))
+    };
+    match plan.filter(is_logged) {
         Some(plan) => ApplyJob::lead(keyspace, entry.index, plan.script),
         None => ApplyJob::replay(keyspace, entry.index),
     }
@@ -362,6 +390,7 @@ impl Queued {
 fn put_key(effects: &[ArchivedEffect]) -> Option<&[u8]> {
     match effects.first()? {
         ArchivedEffect::Put { key, .. } => Some(key),
+        ArchivedEffect::Difference(difference) => Some(&difference.key),
         _ => None,
     }
 }

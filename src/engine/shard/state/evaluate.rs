@@ -17,7 +17,7 @@ use super::entry::{EntryBody, ForwardId, ForwardedEffects};
 use super::plan::{Planning, plan};
 use crate::base::limits::SHARD_SENT_RESPONSE_BYTES_MAX;
 use crate::base::planted::Defect;
-use crate::base::{Index, Term};
+use crate::base::{Feature, Index, Term};
 use crate::keyspace::apply::{Applied, ApplyJob, ApplyResponse};
 use crate::keyspace::auth;
 use crate::keyspace::request::{RequestOp, TxnRequest};
@@ -314,7 +314,7 @@ impl Shard {
     pub(in crate::shard) fn carry_out(
         &mut self,
         recipient: Recipient,
-        plan: Plan,
+        mut plan: Plan,
         steps: &mut Steps,
     ) {
         if plan.effects.is_empty() {
@@ -324,6 +324,13 @@ impl Shard {
         if let Err(limit) = keyspace.check_lease_keys(&plan, self.settings.write_keys_max) {
             return self.wait_at_head(recipient, Err(Refusal::Keyspace(limit.into())));
         }
+        let saved_bytes = match self.may_write(Feature::Differences) {
+            true => self
+                .state
+                .keyspace
+                .make_differences(&mut plan.effects, steps),
+            false => 0,
+        };
         let body = match recipient.forward {
             None => EntryBody::Effects(plan.effects),
             Some(ForwardId {
@@ -343,7 +350,7 @@ impl Shard {
                 }))
             }
         };
-        let (index, staged) = match self.append(&body, None) {
+        let (index, staged) = match self.append(&body, saved_bytes, None) {
             Ok(appended) => appended,
             Err(refusal) => return self.wait_at_head(recipient, Err(refusal)),
         };

@@ -105,6 +105,11 @@ impl Iterator for FirstCheckpoint {
             if let Some(block) = self.writer.next_block(&mut self.keyspace, &mut steps) {
                 return Some(block);
             }
+            if let Some(revision) = self.writer.corrupt_revision() {
+                panic!(
+                    "the value of revision {revision} has changed in memory: check this machine's memory, and try again"
+                );
+            }
         }
         None
     }

@@ -15,6 +15,7 @@ use crate::checkpoint::{Restored, Source};
 use crate::frame::{self, AccessError, Record, RecordHeader, Records};
 use crate::keyspace::Keyspace;
 use crate::keyspace::auth::AuthTable;
+use crate::keyspace::difference::saved_bytes;
 use crate::keyspace::steps::Steps;
 use crate::raft::{LogTerms, Membership, Position};
 use crate::shard::event::UnknownRow;
@@ -74,6 +75,14 @@ impl Replayed {
             term: self.terms.last_term(),
             index: self.terms.last_index(),
         }
+    }
+
+    /// Returns the entry whose difference did not give its value. The keys are those before it.
+    #[must_use]
+    pub fn failed_entry(&self) -> Option<Position> {
+        let index = self.state.keyspace.failed_index()?;
+        let term = self.terms.term_at(index).expect("the entry is in the log");
+        Some(Position { term, index })
     }
 
     /// Returns the membership at the end of the log.
@@ -150,6 +159,8 @@ pub(crate) struct EntryFacts {
     pub(crate) changes: Vec<ClusterChange>,
     /// Name of its write, if a member forwarded that.
     pub(crate) forward: Option<ForwardId>,
+    /// Bytes by which it grows when its differences are rebuilt.
+    pub(crate) saved_bytes: u64,
 }
 
 impl Entry {
@@ -164,6 +175,10 @@ impl Entry {
             record: Records::copied(&[*record]).expect("there is a record"),
         })
     }
+
+    fn rebuilt_bytes(&self) -> u64 {
+        self.header.record_size_bytes() as u64 + self.facts.saved_bytes
+    }
 }
 
 impl EntryFacts {
@@ -174,7 +189,10 @@ impl EntryFacts {
         };
         let mut facts = EntryFacts::default();
         match frame::access::<EntryBody>(record.body)? {
-            ArchivedEntryBody::Noop | ArchivedEntryBody::Effects(_) => {}
+            ArchivedEntryBody::Noop => {}
+            ArchivedEntryBody::Effects(effects) => {
+                facts.saved_bytes = saved_bytes(effects).ok_or(unknown)?;
+            }
             ArchivedEntryBody::Cluster(effects) => {
                 for effect in effects.iter() {
                     facts
@@ -183,6 +201,7 @@ impl EntryFacts {
                 }
             }
             ArchivedEntryBody::Forwarded(forwarded) => {
+                facts.saved_bytes = saved_bytes(&forwarded.effects).ok_or(unknown)?;
                 facts.forward = Some(ForwardId {
                     member: MemberId(forwarded.member.to_native()),
                     number: forwarded.number.to_native(),
@@ -195,11 +214,11 @@ impl EntryFacts {
 }
 
 impl Piece {
-    /// Returns the size of an entry's archive, and zero for other pieces.
+    /// Returns the size that an entry would have with whole values, and zero for other pieces.
     #[must_use]
-    pub fn size_bytes(&self) -> u64 {
+    pub fn rebuilt_bytes(&self) -> u64 {
         match self {
-            Piece::Entry(entry) => entry.header.length.into(),
+            Piece::Entry(entry) => entry.rebuilt_bytes(),
             Piece::Cut(_) | Piece::Committed(_) => 0,
         }
     }
@@ -267,22 +286,25 @@ impl Replayer {
                 }
                 Piece::Entry(entry) => {
                     let RecordHeader { term, index, .. } = entry.header;
-                    let size_bytes = entry.header.record_size_bytes() as u64;
-                    let appended = terms.append(term, size_bytes);
+                    let appended = terms.append(term, entry.rebuilt_bytes());
                     assert_eq!(appended, index, "recovery hands on entries without gaps");
                     state.change_cluster(index, entry.facts.changes);
-                    state.applier.push(entry.record);
+                    // A cut that ends the failure also removes this entry.
+                    if state.keyspace.failed_index().is_none() {
+                        state.applier.push(entry.record);
+                        state.applier.note_saved(index, entry.facts.saved_bytes);
+                    }
                 }
             }
         }
     }
 
-    /// Applies for what is left of the slice. Returns whether the replay can take more pieces: all entries are applied or
-    /// must wait, and their garbage is freed.
+    /// Applies for what is left of the slice. Returns whether the replay can take more pieces: all entries are applied, must
+    /// wait or follow a failed one, and their garbage is freed.
     pub fn run(&mut self, steps: &mut Steps) -> bool {
         let must_wait = self.may_be_void();
         let state = &mut self.replayed.state;
-        let applied = must_wait || state.apply(steps);
+        let applied = must_wait || state.apply_unless_failed(steps);
         if state.reclaiming {
             state.reclaim(steps);
         }
@@ -329,9 +351,13 @@ impl Replayer {
         let has_waited = self.may_be_void();
         let mut replayed = self.replayed;
         // The limit of uncommitted entries bounds this work.
-        while has_waited && !replayed.state.apply(&mut Steps::new(SLICE_STEPS_MAX)) {}
+        while has_waited
+            && !replayed
+                .state
+                .apply_unless_failed(&mut Steps::new(SLICE_STEPS_MAX))
+        {}
         assert!(
-            !replayed.state.applier.has_work(),
+            !replayed.state.applier.has_work() || replayed.failed_entry().is_some(),
             "replay everything first"
         );
         // The log's own commit index may lag behind a checkpoint, which holds only what is committed.
@@ -349,6 +375,13 @@ impl Replayer {
         replayed.state.commit(hard_state.commit);
         replayed.hard_state = hard_state;
         replayed
+    }
+}
+
+impl State {
+    /// Applies like [`State::apply`]. Returns whether nothing more can be applied.
+    fn apply_unless_failed(&mut self, steps: &mut Steps) -> bool {
+        self.apply(steps) || self.keyspace.failed_index().is_some()
     }
 }
 

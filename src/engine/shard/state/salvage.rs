@@ -2,6 +2,9 @@
 //!
 //! Applies every version and entry that it is given, whatever is missing before them. So a key may be absent, have an older value,
 //! or be back after its deletion. The result has no history, and a much higher revision: watches and caches begin anew.
+//!
+//! Revisions after a gap are guessed, so only its checksum tells whether a difference has met its base. If not, the key keeps
+//! its last good value, and is *outdated*.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::{Bound, RangeInclusive};
@@ -20,6 +23,8 @@ use crate::checkpoint::{Row, TABLE_AUTH, TABLE_V2, leases_of_row};
 use crate::frame::{self, AccessError, Record, RecordKind};
 use crate::keyspace::Keyspace;
 use crate::keyspace::auth::{AuthTable, Change};
+use crate::keyspace::codec::Codec;
+use crate::keyspace::difference::ArchivedDifference;
 use crate::keyspace::digest::Digest;
 use crate::keyspace::effects::ArchivedEffect;
 use crate::keyspace::leases::Grant;
@@ -66,6 +71,9 @@ pub struct Salvage {
     pending: VecDeque<Entry>,
     /// Indexes of lost entries.
     gaps: Vec<RangeInclusive<Index>>,
+    /// Keys whose last put could not be rebuilt. Those without an earlier value are not in `keys`.
+    outdated: BTreeSet<Bytes>,
+    codec: Codec,
 }
 
 impl Salvage {
@@ -85,6 +93,8 @@ impl Salvage {
             committed: index,
             pending: VecDeque::new(),
             gaps: Vec::new(),
+            outdated: BTreeSet::new(),
+            codec: Codec::default(),
         }
     }
 
@@ -227,6 +237,12 @@ impl Salvage {
             .collect()
     }
 
+    /// Returns the keys whose last put could not be rebuilt, each with whether it has an earlier value.
+    pub fn outdated_keys(&self) -> impl Iterator<Item = (&[u8], bool)> {
+        let keys = self.outdated.iter();
+        keys.map(|key| (&key[..], self.keys.contains_key(key)))
+    }
+
     /// Returns the number of live keys.
     #[must_use]
     pub fn key_count(&self) -> usize {
@@ -352,15 +368,12 @@ impl Salvage {
         for effect in effects {
             match effect {
                 ArchivedEffect::Put { key, value, lease } => {
-                    let before = self.remove(key);
-                    let live = LiveVersion {
-                        revision: Revision { main, sub },
-                        create: before.as_ref().map_or(main, |before| before.create),
-                        version: before.map_or(1, |before| before.version + 1),
-                        lease: LeaseId(lease.to_native()),
-                        value: value[..].into(),
-                    };
-                    self.insert(key, live);
+                    let lease = LeaseId(lease.to_native());
+                    self.put(key, value[..].into(), lease, Revision { main, sub });
+                    sub += 1;
+                }
+                ArchivedEffect::Difference(difference) => {
+                    self.put_difference(difference, Revision { main, sub });
                     sub += 1;
                 }
                 ArchivedEffect::Copy(copy) => {
@@ -411,18 +424,44 @@ impl Salvage {
         }
     }
 
+    fn put(&mut self, key: &[u8], value: Box<[u8]>, lease: LeaseId, revision: Revision) {
+        let before = self.remove(key);
+        let live = LiveVersion {
+            revision,
+            create: before
+                .as_ref()
+                .map_or(revision.main, |before| before.create),
+            version: before.map_or(1, |before| before.version + 1),
+            lease,
+            value,
+        };
+        self.insert(key, live);
+    }
+
+    fn put_difference(&mut self, difference: &ArchivedDifference, revision: Revision) {
+        let (key, lease) = (&difference.key[..], LeaseId(difference.lease.to_native()));
+        let held = self.keys.get(key).map(|live| &live.value);
+        let rebuilt = difference.rebuild(held.map_or(&[], |value| value), &mut self.codec);
+        let is_outdated = rebuilt.is_none();
+        if let Some(value) = rebuilt.map(Box::from).or_else(|| held.cloned()) {
+            self.put(key, value, lease, revision);
+        }
+        if is_outdated {
+            self.outdated.insert(Bytes::copy_from_slice(key));
+        }
+    }
+
     fn keys_in(&self, first: &[u8], range_end: &[u8]) -> Vec<Bytes> {
         let span = Span::new(
             Bytes::copy_from_slice(first),
             Bytes::copy_from_slice(range_end),
         );
-        let from = self
-            .keys
-            .range::<[u8], _>((Bound::Included(first), Bound::Unbounded));
-        from.map(|(key, _)| key)
-            .take_while(|key| span.contains(key))
-            .cloned()
-            .collect()
+        let from = (Bound::Included(first), Bound::Unbounded);
+        let held = self.keys.range::<[u8], _>(from).map(|(key, _)| key);
+        let outdated = self.outdated.range::<[u8], _>(from);
+        let is_in = |key: &&Bytes| span.contains(key);
+        let keys = held.take_while(is_in).chain(outdated.take_while(is_in));
+        keys.cloned().collect()
     }
 
     fn insert(&mut self, key: &[u8], live: LiveVersion) {
@@ -434,6 +473,7 @@ impl Salvage {
     }
 
     fn remove(&mut self, key: &[u8]) -> Option<LiveVersion> {
+        self.outdated.remove(key);
         let (key, live) = self.keys.remove_entry(key)?;
         self.attached.remove(&(live.lease, key));
         Some(live)

@@ -28,7 +28,7 @@ use crate::keyspace::state::StateWalk;
 use crate::keyspace::steps::Steps;
 use crate::raft::ProgressState;
 use crate::shard::Shard;
-use crate::shard::event::{CheckpointEffect, Effects, LogEffect};
+use crate::shard::event::{CheckpointEffect, Effects, EndReason, LogEffect};
 use crate::shard::group::install::Incoming;
 use crate::shard::storage::Storage;
 use crate::wal::{CommitSequence, SegmentSequence};
@@ -36,7 +36,7 @@ use crate::wal::{CommitSequence, SegmentSequence};
 /// Limits that make a checkpoint due, and the limit for receiving one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckpointLimits {
-    /// Bytes of entries since the last checkpoint, at least; and at least as many as that one's size, so
+    /// Rebuilt bytes of entries since the last checkpoint, at least; and at least as many as that one's size, so
     /// that writing checkpoints never costs more than writing the log.
     pub payload_bytes_min: u64,
     /// Bytes of the log's segments, from which on a checkpoint is due however few entries are in them.
@@ -126,6 +126,8 @@ pub(crate) struct Checkpoints {
 pub(crate) struct LogPosition {
     /// Bytes of entries so far, from [`crate::wal::Appender::entry_bytes`].
     entry_bytes: u64,
+    /// Bytes that differences had saved in the present keyspace.
+    saved_bytes: u64,
     /// The segment that is opened next.
     next_segment: SegmentSequence,
 }
@@ -342,6 +344,9 @@ impl Shard {
             writing.blocks_waiting += 1;
             effects.checkpoint.push(CheckpointEffect::Block(block));
         }
+        if let Some(revision) = writing.writer.corrupt_revision() {
+            self.end = Some(EndReason::CorruptValue { revision });
+        }
         writing.writer.let_go(&mut self.state.keyspace);
         let id = writing.writer.origin().id();
         // A checkpoint beyond the durable log would leave a gap behind it after a crash.
@@ -377,7 +382,9 @@ impl Shard {
             .transfers
             .wants_checkpoint(self.checkpoint_to_send())
             && index >= self.storage.checkpoints.log_unreadable;
-        let payload = self.storage.log.entry_bytes() - last_began.entry_bytes;
+        // The work of a replay, which its differences do not reduce.
+        let payload = self.storage.log.entry_bytes() - last_began.entry_bytes
+            + (self.state.keyspace.tally().saved_bytes - last_began.saved_bytes);
         let payload_min = limits
             .payload_bytes_min
             .max(last.map_or(0, |last| last.size_bytes))
@@ -450,6 +457,7 @@ impl Shard {
     pub(in crate::shard) fn log_position(&self) -> LogPosition {
         LogPosition {
             entry_bytes: self.storage.log.entry_bytes(),
+            saved_bytes: self.state.keyspace.tally().saved_bytes,
             next_segment: self.storage.log.next_segment(),
         }
     }

@@ -4,6 +4,7 @@ mod checkpoints;
 mod copies;
 mod counts;
 mod cursors;
+mod differences;
 mod events;
 mod million;
 mod model;

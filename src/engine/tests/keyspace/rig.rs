@@ -80,7 +80,7 @@ impl Rig {
         }
     }
 
-    fn finish(&mut self, mut job: ApplyJob, entry: &[u8]) -> Applied {
+    pub(crate) fn finish(&mut self, mut job: ApplyJob, entry: &[u8]) -> Applied {
         loop {
             if let Some(applied) = job.run(
                 &mut self.keyspace,

@@ -8,6 +8,7 @@ mod checkpoints;
 mod cluster;
 mod costs;
 mod deleted;
+mod differences;
 mod driver;
 mod failover;
 mod fitness;

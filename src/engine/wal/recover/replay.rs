@@ -133,16 +133,13 @@ impl Recovery {
         if self.gap.is_none() {
             return true;
         }
-        let records = std::iter::successors(Record::parse(commit.body).ok(), |(_, rest)| {
-            Record::parse(rest).ok()
-        });
-        let goes_on_after = |(record, _): (Record<'_>, _)| match record.header.kind {
+        let goes_on_after = |record: Record<'_>| match record.header.kind {
             RecordKind::Entry => Some(Index(record.header.index.0.saturating_sub(1))),
             RecordKind::Truncate => Some(record.header.index),
             RecordKind::Checkpoint | RecordKind::Seal => None,
         };
         // A commit without entries tells nothing.
-        let after = { records }.find_map(goes_on_after);
+        let after = records(commit).find_map(goes_on_after);
         after.is_none_or(|after| self.go_on_after(after))
     }
 
@@ -178,6 +175,13 @@ impl Recovery {
         }
         if hard_state.term < self.hard_state.term || hard_state.commit < self.hard_state.commit {
             return Err(content(ContentError::HardState));
+        }
+        if let Some((term, index)) = self.failed
+            && records(commit).any(|Record { header, .. }| {
+                (header.kind, header.term, header.index) == (RecordKind::Entry, term, index)
+            })
+        {
+            return Err(Cause::Difference(index));
         }
         // What was committed before this commit was written; its own commit index may lie above entries
         // that it puts in place of others.
@@ -350,4 +354,10 @@ impl Recovery {
         self.hard_state_commit = commit;
         self.newest_commit = self.newest_commit.max(commit);
     }
+}
+
+/// Returns the records of a commit, up to the first invalid one.
+fn records<'a>(commit: &CheckedCommit<'a>) -> impl Iterator<Item = Record<'a>> + use<'a> {
+    let first = Record::parse(commit.body).ok();
+    std::iter::successors(first, |(_, rest)| Record::parse(rest).ok()).map(|(record, _)| record)
 }

@@ -48,13 +48,20 @@ impl Salvaged {
                  clients renew them"
             );
         }
+        for (key, has_value) in self.state.outdated_keys() {
+            let (mark, cause) = match has_value {
+                true => ("OUTDATED", "it has an earlier value"),
+                false => ("LOST", "no value is left"),
+            };
+            let _ = writeln!(lines, "{mark:12}key \"{}\": {cause}", key.escape_ascii());
+        }
         let (migration, revision) = self.state.migration();
         let loaded = require_whole(migration, revision);
         if let Err(partial) = &loaded {
             let _ = writeln!(lines, "LOST        {partial}");
         }
         let is_whole = self.has_whole_checkpoint() && self.gaps.is_empty() && log_damage.is_none();
-        let outcome = if is_whole && loaded.is_ok() {
+        let outcome = if is_whole && loaded.is_ok() && self.state.outdated_keys().next().is_none() {
             "none is known to be lost"
         } else {
             "keys, leases and permissions may be missing, out of date, or back after their deletion"

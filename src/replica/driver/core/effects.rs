@@ -90,7 +90,9 @@ impl Turns {
                 | Notice::CursorsEnded
                 | Notice::BlockRefused { .. }
                 | Notice::Refused { .. } => tracing::warn!("{notice}"),
-                Notice::Diverged(_) | Notice::EntriesLost(_) => tracing::error!("{notice}"),
+                Notice::Diverged(_) | Notice::RebuildFailed(_) | Notice::EntriesLost(_) => {
+                    tracing::error!("{notice}")
+                }
             }
         }
         self.group.perform(&mut self.effects, &self.core.shard);

@@ -253,6 +253,8 @@ fn shard_rows(own: MemberId, figures: &Figures) -> Vec<Row> {
         (COUNTER, "etcd_mvcc_put_total", "Puts applied.", tally.puts),
         (COUNTER, "etcd_mvcc_delete_total", "Deletions applied.", tally.deletions),
         (GAUGE, "etcd_debugging_mvcc_total_put_size_in_bytes", "Keys and values of the applied puts.", tally.put_bytes),
+        (COUNTER, "kontiki_value_put_bytes_total", "Values of the applied puts.", tally.value_bytes),
+        (COUNTER, "kontiki_value_logged_bytes_total", "The same values as the log has them: whole, or as differences.", tally.value_bytes - tally.saved_bytes),
         (GAUGE, "etcd_debugging_mvcc_keys_total", "Live keys.", figures.keys),
         (GAUGE, "etcd_debugging_mvcc_current_revision", "Current revision.", figures.revision),
         (GAUGE, "etcd_debugging_mvcc_compact_revision", "Revision of the last compaction.", figures.compacted_revision),

@@ -1,0 +1,18 @@
+//! Limits of puts that are logged as differences.
+
+use super::{ENTRY_SIZE_BYTES_MAX, GRPC_OVERHEAD_BYTES, REQUEST_SIZE_BYTES_DEFAULT};
+
+/// Smallest value that is tried, and smallest base. Below it, zstd takes more CPU time than the saved bytes would.
+pub const DIFFERENCE_VALUE_BYTES_MIN: usize = 512;
+/// Keys and values of a write above which all of it is logged whole. The leader makes its differences without slices.
+/// Members reject an entry whose differences rebuild to more, so a higher limit needs a feature level.
+pub const DIFFERENCE_ENTRY_BYTES_MAX: usize = 2 << 20;
+/// Puts of one transaction that are tried.
+pub const DIFFERENCE_ENTRY_PUTS_MAX: usize = 128;
+/// Versions of a key after which one is logged whole. After a gap in the log, a salvage catches up there.
+pub const WHOLE_VERSION_INTERVAL: i64 = 64;
+
+const _: () =
+    assert!(REQUEST_SIZE_BYTES_DEFAULT + GRPC_OVERHEAD_BYTES <= DIFFERENCE_ENTRY_BYTES_MAX as u64);
+// Differences never decide whether an entry is too large.
+const _: () = assert!(2 * DIFFERENCE_ENTRY_BYTES_MAX as u64 <= ENTRY_SIZE_BYTES_MAX);

@@ -1,0 +1,258 @@
+//! Differences: a put that is logged as the change from the key's previous value, and rebuilt by each member.
+//!
+//! The leader replaces puts between the plan and the entry. A whole value is always right, so it logs that on any doubt.
+//! Must never change what a client sees, nor whether a write is within its limits.
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use rkyv::{Archive, Deserialize, Serialize};
+use smallvec::SmallVec;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::Keyspace;
+use super::codec::Codec;
+use super::effects::{ArchivedEffect, Effect};
+use super::record::Record;
+use super::revision::Revision;
+use super::span::Span;
+use super::steps::{DIFFERENCE_STEPS, Steps};
+use super::txn::earlier::LazyEarlier;
+use crate::base::limits::{
+    DIFFERENCE_ENTRY_BYTES_MAX, DIFFERENCE_ENTRY_PUTS_MAX, DIFFERENCE_VALUE_BYTES_MIN,
+    WHOLE_VERSION_INTERVAL,
+};
+
+/// Segments of a key that tell its kind, as in `/registry/pods/`. The empty one before a leading slash counts.
+const PREFIX_SEGMENTS: usize = 3;
+
+/// Put of a live key, whose value is rebuilt from the key's newest value.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+#[rkyv(derive(Debug), compare(PartialEq))]
+pub struct Difference {
+    pub key: Bytes,
+    /// Lease of the key afterwards; zero for none.
+    pub lease: i64,
+    /// Size of the rebuilt value.
+    pub value_bytes: u32,
+    /// XXH3-64 of the rebuilt value.
+    pub checksum: u64,
+    /// zstd frame, with the previous value as its prefix.
+    pub frame: Bytes,
+}
+
+impl ArchivedDifference {
+    /// Returns the size of the rebuilt value, or `None` if no leader writes such a difference.
+    pub(crate) fn value_bytes(&self) -> Option<usize> {
+        let size = self.value_bytes.to_native() as usize;
+        (self.frame.len()..=DIFFERENCE_ENTRY_BYTES_MAX)
+            .contains(&size)
+            .then_some(size)
+    }
+
+    /// Returns the value, or `None` if `base` does not give it.
+    pub(crate) fn rebuild(&self, base: &[u8], codec: &mut Codec) -> Option<Vec<u8>> {
+        let mut value = vec![0; self.value_bytes()?];
+        (codec.expand(&self.frame, base, &mut value) && xxh3_64(&value) == self.checksum)
+            .then_some(value)
+    }
+}
+
+impl ArchivedEffect {
+    /// Returns whether a leader may have logged `planned` as this effect.
+    pub(crate) fn is_logged_form_of(&self, planned: &Effect) -> bool {
+        match (self, planned) {
+            (ArchivedEffect::Difference(logged), Effect::Put { key, value, lease }) => {
+                logged.key[..] == key[..]
+                    && logged.lease == *lease
+                    && logged.checksum == xxh3_64(value)
+            }
+            _ => self == planned,
+        }
+    }
+}
+
+/// Returns by how many bytes the differences of an entry are smaller than their values. `None` if no leader writes such an
+/// entry.
+pub(crate) fn saved_bytes(effects: &[ArchivedEffect]) -> Option<u64> {
+    let (mut rebuilt, mut stored) = (0, 0);
+    for effect in effects {
+        if let ArchivedEffect::Difference(difference) = effect {
+            rebuilt += difference.value_bytes()?;
+            stored += difference.frame.len();
+        }
+    }
+    (rebuilt <= DIFFERENCE_ENTRY_BYTES_MAX).then(|| (rebuilt - stored) as u64)
+}
+
+impl Keyspace {
+    /// Replaces the puts of a plan by differences, where those have at most half the size. Returns the bytes saved.
+    #[inline]
+    pub fn make_differences(&mut self, effects: &mut [Effect], steps: &mut Steps) -> u64 {
+        match effects.iter().any(|effect| candidate(effect).is_some()) {
+            true => self.replace_puts(effects, steps),
+            false => 0,
+        }
+    }
+
+    fn replace_puts(&mut self, effects: &mut [Effect], steps: &mut Steps) -> u64 {
+        self.assert_free();
+        if effects.iter().map(text_bytes).sum::<usize>() > DIFFERENCE_ENTRY_BYTES_MAX {
+            return 0;
+        }
+        let (mut earlier, mut found) = (LazyEarlier::default(), SmallVec::<[_; 1]>::new());
+        let puts = effects.iter().enumerate();
+        let puts = puts.filter_map(|(place, effect)| Some((place, candidate(effect)?)));
+        for (place, (key, value, lease)) in puts.take(DIFFERENCE_ENTRY_PUTS_MAX) {
+            let attempts = self.attempts.of(key);
+            if attempts.skips_next() {
+                continue;
+            }
+            let newest = self.keys.find(key).map(|versions| versions.newest());
+            let Some(base) = newest.filter(|newest| suits(newest, value)) else {
+                continue;
+            };
+            // The head is the base only until an effect of this entry changes the key.
+            let earlier = earlier.of(&effects[..place], steps);
+            if earlier.put_of(key).is_some() || earlier.is_deleted(key) {
+                continue;
+            }
+            steps.take_many(DIFFERENCE_STEPS + Steps::of_bytes(value.len() + base.value().len()));
+            let frame = verified_frame(value, base, &mut self.codec);
+            attempts.note(frame.is_some());
+            found.extend(frame.map(|frame| {
+                let difference = Difference {
+                    key: key.clone(),
+                    lease,
+                    value_bytes: value.len() as u32,
+                    checksum: xxh3_64(value),
+                    frame: frame.into(),
+                };
+                (place, Box::new(difference))
+            }));
+        }
+        let mut saved_bytes = 0;
+        for (place, difference) in found {
+            saved_bytes += u64::from(difference.value_bytes) - difference.frame.len() as u64;
+            effects[place] = Effect::Difference(difference);
+        }
+        saved_bytes
+    }
+
+    /// Returns the version that a difference makes of its key's newest one, or `None` if that has the wrong value.
+    pub(super) fn rebuild(
+        &mut self,
+        difference: &ArchivedDifference,
+        at: Revision,
+    ) -> Option<Record> {
+        let base = self.keys.find(&difference.key)?.newest();
+        let (lease, mut is_complete) = (difference.lease.to_native(), false);
+        let record = base.next(at, lease, difference.value_bytes()?, |value| {
+            is_complete = self.codec.expand(&difference.frame, base.value(), value);
+        });
+        (is_complete && base.is_live() && record.checksum() == difference.checksum)
+            .then_some(record)
+    }
+
+    /// Flips a bit in the newest value of a key, as bad memory would. Returns whether that value can be a base. For tests.
+    pub fn corrupt_value(&mut self, key: &[u8], bit: usize) -> bool {
+        let mut is_base = false;
+        let span = Span::new(Bytes::copy_from_slice(key), Bytes::new());
+        self.keys.scan_mut(&span, |_, versions| {
+            is_base = versions.newest().value().len() >= DIFFERENCE_VALUE_BYTES_MIN;
+            for newest in versions
+                .since_mut(Some(versions.newest().revision()))
+                .filter(|_| is_base)
+            {
+                *newest = newest.corrupted(bit);
+            }
+            ControlFlow::Break(())
+        });
+        is_base
+    }
+}
+
+/// Returns the key, the value and the lease of a put that is large enough.
+fn candidate(effect: &Effect) -> Option<(&Bytes, &Bytes, i64)> {
+    match effect {
+        Effect::Put { key, value, lease } if value.len() >= DIFFERENCE_VALUE_BYTES_MIN => {
+            Some((key, value, *lease))
+        }
+        _ => None,
+    }
+}
+
+/// Returns the size of the keys and values in an effect of a transaction.
+fn text_bytes(effect: &Effect) -> usize {
+    match effect {
+        Effect::Put { key, value, .. } => key.len() + value.len(),
+        Effect::DeleteRange { key, range_end } => key.len() + range_end.len(),
+        _ => 0,
+    }
+}
+
+/// Returns whether `value` may be logged as the difference from this version. zstd reads all of a base, so that must not be
+/// much larger than the value.
+fn suits(newest: &Record, value: &[u8]) -> bool {
+    (DIFFERENCE_VALUE_BYTES_MIN..=2 * value.len()).contains(&newest.value().len())
+        && (newest.version() + 1) % WHOLE_VERSION_INTERVAL != 0
+}
+
+/// Returns a frame of at most half the size, from which every intact member gets `value`.
+fn verified_frame(value: &[u8], base: &Record, codec: &mut Codec) -> Option<Vec<u8>> {
+    let frame = codec.compress(value, base.value(), value.len() / 2)?;
+    let mut rebuilt = vec![0; value.len()];
+    // The base is checked last, so that a bit which flips meanwhile is noticed too.
+    (codec.expand(&frame, base.value(), &mut rebuilt) && rebuilt == value && base.is_intact())
+        .then_some(frame)
+}
+
+/// Recent attempts of a leader for each kind of key. Kinds with the same hash share a place.
+#[derive(Debug)]
+pub(super) struct AttemptTable(Box<[Attempts; 256]>);
+
+impl Default for AttemptTable {
+    fn default() -> AttemptTable {
+        AttemptTable(Box::new([Attempts::default(); 256]))
+    }
+}
+
+impl AttemptTable {
+    fn of(&mut self, key: &[u8]) -> &mut Attempts {
+        let (mut end, mut count) = (0, 0);
+        for (at, byte) in key.iter().enumerate() {
+            if *byte == b'/' {
+                (end, count) = (at, count + 1);
+                if count == PREFIX_SEGMENTS {
+                    break;
+                }
+            }
+        }
+        &mut self.0[usize::from(xxh3_64(&key[..end]) as u8)]
+    }
+}
+
+/// Back-off for values that do not shrink, such as encrypted ones. A few misses among hits skip nothing. After 64 misses in
+/// a row, one put in 256 is tried.
+#[derive(Clone, Copy, Debug, Default)]
+struct Attempts {
+    misses: u8,
+    skips: u8,
+}
+
+impl Attempts {
+    fn skips_next(&mut self) -> bool {
+        let skips = self.skips;
+        self.skips = skips.saturating_sub(1);
+        skips > 0
+    }
+
+    fn note(&mut self, is_hit: bool) {
+        self.misses = if is_hit {
+            0
+        } else {
+            self.misses.saturating_add(1)
+        };
+        self.skips = u8::try_from(u32::from(self.misses).pow(2) / 16).unwrap_or(u8::MAX);
+    }
+}

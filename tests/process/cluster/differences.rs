@@ -1,0 +1,178 @@
+//! Updates that are logged as differences: their memory, and logs in which a difference has lost its base.
+
+use std::fs;
+use std::path::PathBuf;
+
+use kontiki_harness::client::block_on;
+use kontiki_harness::messages::{COMPACT, CompactionRequest, CompactionResponse, StatusResponse};
+use kontiki_harness::server::Starting;
+
+use super::group::{Group, TIME_MAX, eventually, get, put};
+use super::lost_state::{SEGMENT, offline, stop};
+use super::readers::memory;
+
+const MIB: usize = 1 << 20;
+
+/// Returns a version of a document. Its text depends on its size.
+fn document(size: usize, version: usize) -> String {
+    let mut dice = fastrand::Rng::with_seed(size as u64);
+    let text = String::from_iter((0..size).map(|_| dice.alphanumeric()));
+    format!("{version}{text}")
+}
+
+/// Goal: tiny entries that rebuild to 1 MiB each take little memory in a leader, in a follower that catches up, and in a
+/// replay. The metrics show both sizes.
+#[test]
+fn flood() {
+    const PUTS: usize = 500;
+    let mut group = Group::prepare_on_disk("flood", 3, &[]);
+    group.start_missing();
+    let leader = block_on(group.leader()).0;
+    let (late, restarted) = ((leader + 1) % 3, (leader + 2) % 3);
+    group.kill(late);
+    let text = document(MIB, 0);
+    block_on(async {
+        let client = group.client(leader).await;
+        for version in 1..=PUTS {
+            let revision = put(&client, "k", &format!("{version}{text}")).await;
+            let compaction = CompactionRequest {
+                revision: revision.expect("a put"),
+                physical: false,
+            };
+            let compacted = client.call::<CompactionResponse>(COMPACT, &compaction);
+            compacted.await.expect("a compaction");
+        }
+    });
+    let mib = |series| group.metric(leader, series) as usize / MIB;
+    assert_eq!(mib("kontiki_value_put_bytes_total"), PUTS);
+    assert_eq!(mib("kontiki_value_logged_bytes_total"), 1 + PUTS / 64);
+    group.kill(restarted);
+    group.start_missing();
+    for member in 0..3 {
+        let found = block_on(async { get(&group.client(member).await, "k").await });
+        assert!(found.expect("a get").expect("the key").0 == format!("{PUTS}{text}"));
+        let peak_mib = memory(&group, member, "VmHWM") / MIB;
+        assert!(peak_mib < 150, "member {member}: {peak_mib} MiB");
+    }
+}
+
+/// Writes three versions of the keys `a` and `b`, one commit each. Returns the index of the second version of `a`.
+fn write_versions(group: &Group, member: usize) -> u64 {
+    block_on(async {
+        let client = group.client(member).await;
+        for version in 1..=3 {
+            for (key, size) in [("b", 2_001), ("a", 2_000)] {
+                let value = document(size, version);
+                put(&client, key, &value).await.expect("a put");
+            }
+        }
+        let last = |status: &[(usize, Option<_>)]| {
+            let status: &StatusResponse = status[member].1.as_ref()?;
+            Some(status.raft_index)
+        };
+        group.wait(last).await - 2
+    })
+}
+
+/// Changes the first version of `a` in a log. With `is_intact`, all checksums of the log stay valid.
+fn change_base(segment: PathBuf, is_intact: bool) {
+    /// Adding the polynomial of CRC-32C to any bytes keeps their checksum.
+    const POLYNOMIAL: [u8; 5] = [0xf1, 0x76, 0xec, 0x05, 0x01];
+    let mut bytes = fs::read(&segment).expect("a segment");
+    let part = &document(2_000, 1).into_bytes()[100..120];
+    let at = bytes.windows(part.len()).position(|found| found == part);
+    let pattern = &POLYNOMIAL[..if is_intact { 5 } else { 1 }];
+    for (byte, bits) in bytes[at.expect("a whole value")..].iter_mut().zip(pattern) {
+        *byte ^= bits;
+    }
+    fs::write(segment, bytes).expect("written");
+}
+
+fn value(group: &Group, member: usize, key: &str) -> Option<String> {
+    let found = block_on(async { get(&group.client(member).await, key).await });
+    Some(found.expect("a get")?.0)
+}
+
+fn salvage(group: &Group) -> String {
+    let target = group.home().join("salvaged");
+    let words = ["recover", "--salvage", target.to_str().expect("text")];
+    let (code, said) = offline(group, 0, &words);
+    assert_eq!(code, Some(0), "{said}");
+    said
+}
+
+/// Goal: a lone member does not cut an intact entry that it cannot rebuild. `verify` names it, a salvage lists its key and
+/// keeps the other updates, and the operator can cut the log there.
+#[test]
+fn wrong_base_of_a_lone_member() {
+    let mut group = Group::prepare("base", 1, &[]);
+    group.start_missing();
+    let index = write_versions(&group, 0);
+    stop(&mut group, 0);
+    let segment = group.options[0].data_dir.join(SEGMENT);
+    change_base(segment.clone(), true);
+    let (before, named) = (fs::read(&segment).ok(), format!("a value of entry {index}"));
+    let (status, said) = group.options[0].run_to_end(TIME_MAX).expect("an end");
+    assert!(!status.success() && said.contains(&named), "{said}");
+    assert!(fs::read(&segment).ok() == before, "the log has changed");
+    let (code, said) = offline(&group, 0, &["verify"]);
+    assert!(code == Some(1) && said.contains(&named), "{said}");
+
+    let said = salvage(&group);
+    assert!(
+        said.contains("OUTDATED    key \"a\"") && !said.contains("\"b\""),
+        "{said}"
+    );
+    let (code, said) = offline(&group, 0, &["recover", "--accept-cut"]);
+    assert!(
+        code == Some(0) && said.contains(&format!("from index {index} on")),
+        "{said}"
+    );
+    group.start_missing();
+    assert_eq!(value(&group, 0, "b"), Some(document(2_001, 2)));
+    stop(&mut group, 0);
+    group.options[0].data_dir = group.home().join("salvaged");
+    group.start_missing();
+    assert_eq!(value(&group, 0, "b"), Some(document(2_001, 3)));
+    assert!(value(&group, 0, "a").is_some_and(|value| value.starts_with('1')));
+}
+
+/// Goal: a salvage invents no value for a key whose base is in a lost commit.
+#[test]
+fn lost_base() {
+    let mut group = Group::prepare("gap", 1, &[]);
+    group.start_missing();
+    write_versions(&group, 0);
+    stop(&mut group, 0);
+    change_base(group.options[0].data_dir.join(SEGMENT), false);
+    let said = salvage(&group);
+    assert!(said.contains("LOST        key \"a\""), "{said}");
+    group.options[0].data_dir = group.home().join("salvaged");
+    group.start_missing();
+    assert_eq!(value(&group, 0, "a"), None);
+    assert_eq!(value(&group, 0, "b"), Some(document(2_001, 3)));
+}
+
+/// Goal: a member of a group whose replay fails keeps its data while it is alone, and is rebuilt beside a majority.
+#[test]
+fn wrong_base_in_a_group() {
+    let mut group = Group::start(
+        "outvoted",
+        &["--election-timeout=500", "--heartbeat-interval=50"],
+    );
+    write_versions(&group, 0);
+    eventually(|| (0..3).all(|member| value(&group, member, "a") == Some(document(2_000, 3))));
+    (0..3).for_each(|member| stop(&mut group, member));
+    change_base(group.options[0].data_dir.join(SEGMENT), true);
+    let (_, said) = group.options[0].run_to_end(TIME_MAX).expect("an end");
+    assert!(said.contains("no other member leads"), "{said}");
+
+    let others = [1, 2].map(|member| Starting::begin(&group.options[member]).expect("a start"));
+    for (member, starting) in [1, 2].into_iter().zip(others) {
+        group.servers[member] = Some(starting.wait().expect("a start"));
+    }
+    let (_, said) = group.options[0].run_to_end(TIME_MAX).expect("an end");
+    assert!(said.contains("A majority follows that leader"), "{said}");
+    group.start_missing();
+    assert_eq!(value(&group, 0, "a"), Some(document(2_000, 3)));
+}
