@@ -1,21 +1,24 @@
 //! The identity file: cluster, member and incarnation of a data directory.
 //!
-//! Written once, when a new member starts for the first time. It also names the first members of the cluster: a start
+//! Written when a new member starts for the first time. It also names the first members of the cluster: a start
 //! with an empty log must begin with these, even if the flags have changed. A copied directory has the same incarnation
-//! and an emptied one gets a new one, so the peers notice both.
+//! and an emptied one gets a new one, so the peers notice both. Later only its format changes: see [`IdentityFiles`].
 //!
 //! Two lines of text: a JSON object, and the CRC-32C of that line.
+
+mod raise;
 
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use kontiki_engine::base::limits::PAGE_SIZE_BYTES;
-use kontiki_engine::base::{ClusterId, Incarnation, MemberId};
+use kontiki_engine::base::{ClusterId, Feature, FeatureLevel, Incarnation, MemberId};
 use kontiki_engine::shard::Prefixes;
 use kontiki_engine::wal::SegmentHeader;
 use serde::{Deserialize, Serialize};
 
+pub use self::raise::IdentityFiles;
 use super::checked::{self, CheckedError};
 use super::directory::{DataDirectory, DirectoryError, failed, may_exist, read_file, replace_file};
 use super::marks::Mark;
@@ -27,7 +30,11 @@ pub const FILE: &str = "identity";
 pub const COPY: &str = "identity.copy";
 
 /// Newest format that this version reads. Format 1 had no first members.
-const FORMAT_VERSION: u32 = 6;
+const FORMAT_VERSION: u32 = 7;
+/// Format of a directory that may hold data of feature level 13. Older versions would take that data for corruption.
+const FORMAT_WITH_DIFFERENCES: u32 = 7;
+// A new level needs a format of its own.
+const _: () = assert!(FeatureLevel::NEWEST.0 == Feature::Differences.level().0);
 /// Format of a directory that began with values above the size of an entry. Older versions would delete its checkpoint.
 const FORMAT_WITH_LARGE_VALUES: u32 = 6;
 /// Format of a member of a restored cluster. Older versions would connect to members from before the restore.
@@ -60,8 +67,10 @@ pub struct Identity {
     pub prefixes: Prefixes,
     /// See [`HistoryId::restored_from`](kontiki_engine::base::HistoryId::restored_from).
     pub restored_from: u64,
-    /// Whether the first checkpoint has values above the size of an entry.
+    /// Whether the first checkpoint has values above the size of an entry. A later format does not record it.
     pub has_large_values: bool,
+    /// Highest feature level that the data of any shard may have; at least [`FeatureLevel::OLDEST`].
+    pub level: FeatureLevel,
 }
 
 impl Identity {
@@ -91,7 +100,7 @@ pub struct FirstMember {
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// The text has another form, or its checksum is wrong.
-    #[error("{}: the identity file is damaged: {cause}; restore only this file from a backup (it never changes)", path.display())]
+    #[error("{}: the identity file is damaged: {cause}; restore only this file from a backup", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -214,7 +223,8 @@ pub fn restore_from_copy(
     };
     let is_own = |identity: &Identity| has_segment_of(log_directory, identity.incarnation);
     let is_lost = match load(directory) {
-        Ok(Some(identity)) => identity != copy && !is_own(&identity)?,
+        // After a crash in the raise of the format, the two differ and belong to one member.
+        Ok(Some(identity)) => identity.incarnation != copy.incarnation && !is_own(&identity)?,
         Ok(None) | Err(IdentityError::Damaged { .. }) => true,
         Err(error) => return Err(error),
     };
@@ -314,7 +324,9 @@ fn render(identity: &Identity) -> Vec<u8> {
     let line = Line {
         prefixes: identity.prefixes.texts().to_vec(),
         restored_from: is_restored.then(|| format!("{:x}", identity.restored_from)),
-        format: if identity.has_large_values {
+        format: if identity.level >= Feature::Differences.level() {
+            FORMAT_WITH_DIFFERENCES
+        } else if identity.has_large_values {
             FORMAT_WITH_LARGE_VALUES
         } else if is_restored {
             FORMAT_OF_RESTORED_CLUSTERS
@@ -372,6 +384,10 @@ fn parse(path: &Path, bytes: &[u8]) -> Result<Identity, IdentityError> {
         ),
         name: line.name,
         has_large_values: line.format == FORMAT_WITH_LARGE_VALUES,
+        level: match line.format {
+            FORMAT_WITH_DIFFERENCES => Feature::Differences.level(),
+            _ => FeatureLevel::OLDEST,
+        },
         restored_from: line.restored_from.as_deref().map_or(Ok(0), id)?,
         prefixes: Prefixes::new(line.prefixes)
             .map_err(|_| damaged("the prefixes are not valid"))?,
@@ -393,11 +409,12 @@ mod tests {
 
     use super::*;
 
-    fn identity() -> Identity {
+    pub(super) fn identity() -> Identity {
         Identity {
             prefixes: Prefixes::default(),
             restored_from: 0,
             has_large_values: false,
+            level: FeatureLevel::OLDEST,
             cluster: ClusterId(0xcdf8_1819_4e3a_8c32),
             member: MemberId(0x8e9e_05c5_2164_694d),
             incarnation: Incarnation(random_u128().expect("random")),
@@ -515,11 +532,11 @@ mod tests {
             );
             assert!(parse(path, &bytes[..at]).is_err(), "cut at {at}");
         }
-        let line = r#"{"format":7,"something":"else"}"#;
+        let line = r#"{"format":8,"something":"else"}"#;
         let newer = format!("{line}\n{:08x}\n", crc32c(line.as_bytes()));
         let outcome = parse(path, newer.as_bytes());
         assert!(
-            matches!(outcome, Err(IdentityError::Newer { version: 7, .. })),
+            matches!(outcome, Err(IdentityError::Newer { version: 8, .. })),
             "{outcome:?}"
         );
     }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kontiki_engine::base::limits::SIM_MEMBERS_MAX;
-use kontiki_engine::base::{Incarnation, MemberId, ShardId};
+use kontiki_engine::base::{FeatureLevel, Incarnation, MemberId, ShardId};
 use kontiki_engine::keyspace::request::KeyRange;
 use kontiki_engine::shard::FirstState;
 use kontiki_engine::shard::event::{
@@ -81,6 +81,8 @@ pub(super) enum Next {
     /// Some connection breaks.
     Break,
     Known(usize, u32, Box<KnownMembers>),
+    /// The identity of a member has this level.
+    LevelStored(usize, u32, FeatureLevel),
     /// Request that lay in a paused member's sockets.
     Request(usize, u32, Box<ClientRequest>),
     /// Response of another shard of the member.
@@ -409,6 +411,7 @@ impl Cluster {
                 self.line(member, What::Knows { others, confirmed });
                 self.hand_in(member, Event::KnownMembersStored(*known))
             }
+            Next::LevelStored(member, life, level) => self.level_stored(member, life, level),
             Next::LogRead(member, life, read) => {
                 if self.process(member, life).is_none() {
                     return Ok(());
@@ -569,6 +572,7 @@ impl Cluster {
             | Next::Stop(member, _)
             | Next::Scrub(member, _)
             | Next::Known(member, ..)
+            | Next::LevelStored(member, ..)
             | Next::LogRead(member, ..) => *member,
             Next::Deliver(delivery) => delivery.to,
             _ => return None,
@@ -582,6 +586,7 @@ impl Cluster {
             Next::Written(..)
             | Next::Prepared(..)
             | Next::CheckpointWritten(..)
+            | Next::LevelStored(..)
             | Next::Known(..) => true,
             Next::CheckpointRead(..) | Next::LogRead(..) => faults.hangs_reads,
             _ => false,

@@ -11,7 +11,7 @@ mod unreadable;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_engine::base::limits::PAGE_SIZE_BYTES;
-use kontiki_engine::base::{Index, Instant};
+use kontiki_engine::base::{FeatureLevel, Index, Instant};
 use kontiki_engine::shard::held::Held;
 use kontiki_engine::wal::{
     CommitNote, Cut, Geometry, SegmentFile, SegmentSequence, UnreadablePages,
@@ -52,6 +52,8 @@ pub struct Disk {
     note: Option<(CommitNote, Placed)>,
     /// Record of the state that the files have held.
     pub held: Held,
+    /// Highest feature level that the identity allows.
+    pub level: FeatureLevel,
     /// Checkpoints by name. Of two at one index, the one that promises less is newer.
     checkpoints: BTreeMap<CheckpointName, Vec<u8>>,
     /// Damaged checkpoint and its original content.
@@ -113,6 +115,7 @@ impl Disk {
             has_begun: false,
             note: None,
             held: Held::default(),
+            level: FeatureLevel::OLDEST,
             checkpoints: BTreeMap::new(),
             spoiled: None,
             writing: Vec::new(),

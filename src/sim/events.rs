@@ -30,6 +30,7 @@ kinds! {
     PeerSilent,
     PeerStalled,
     KnownMembersStored,
+    LevelStored,
     LogRead,
     Tick,
     LogIdle,

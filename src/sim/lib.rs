@@ -27,6 +27,7 @@ mod flags;
 mod floods;
 mod hung;
 mod lasting;
+mod levels;
 mod life;
 mod member;
 mod narrow;

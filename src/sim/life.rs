@@ -25,6 +25,10 @@ impl Cluster {
             self.plan_in(JOIN_PAUSE, Next::Start(number));
             return Ok(());
         }
+        // The previous release refuses the directory.
+        if member.setup.level < member.disk.level {
+            self.upgrade(number);
+        }
         let seed = self.dice.number();
         let member = &self.members[number];
         let damaged = member.disk.is_damaged() || member.known.rebuild.is_some();

@@ -9,9 +9,7 @@ use kontiki_engine::base::advice::RETRANSMISSION_MS_SHORT;
 use kontiki_engine::base::limits::WRITE_KEYS_DEFAULT;
 use kontiki_engine::base::planted::{Defect, Planted};
 use kontiki_engine::base::timeouts::PRIORITY_DEFAULT;
-use kontiki_engine::base::{
-    ClusterId, FeatureLevel, HistoryId, Incarnation, Index, Instant, MemberId, ShardId,
-};
+use kontiki_engine::base::{ClusterId, HistoryId, Incarnation, Index, Instant, MemberId, ShardId};
 use kontiki_engine::checkpoint::Source;
 use kontiki_engine::keyspace::Keyspace;
 use kontiki_engine::keyspace::auth::AuthTable;
@@ -50,6 +48,8 @@ pub(super) struct Member {
     pub(super) conditions: Conditions,
     /// Setup of its next start.
     pub(super) setup: Setup,
+    /// Whether it has gone back to the previous release.
+    pub(super) was_downgraded: bool,
     pub(super) disk: Disk,
     pub(super) clock: Clock,
     pub(super) process: Option<Process>,
@@ -233,6 +233,7 @@ impl Member {
             founders,
             conditions: conditions.clone(),
             setup: conditions.setup,
+            was_downgraded: false,
             incarnation: Incarnation(number as u128 + 1),
             known: KnownMembers::default(),
             aside: None,
@@ -511,7 +512,8 @@ impl Member {
             recent_bytes_max: conditions.recent_bytes_max,
             checkpoints,
             version: (3, 7),
-            level: FeatureLevel::NEWEST,
+            level: self.setup.level,
+            stored_level: self.disk.level,
             quota_bytes,
             token_ttl: std::time::Duration::from_mins(5),
             auto_compaction: None,

@@ -28,7 +28,8 @@ impl Cluster {
         let keyspace = shard.keyspace();
         let log = shard.log();
         let waits = process.waiting_for_room.is_some() && log.has_work() && !log.in_flight();
-        if waits && !log.is_sealed() && !shard.is_fenced() && !member.known.just_cut {
+        let may_write = !shard.is_fenced() && !shard.awaits_stored_level();
+        if waits && !log.is_sealed() && may_write && !member.known.just_cut {
             return Err(broken(
                 Promise::DamageNoticed,
                 format_args!(

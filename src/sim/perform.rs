@@ -230,7 +230,10 @@ impl Cluster {
     /// Performs a member's effects in order; a trap may end that anywhere.
     fn perform(&mut self, number: usize) -> Verdict {
         let mut effects = std::mem::take(&mut self.effects);
-        let mut alive = true;
+        let mut alive = match effects.store_level.take() {
+            Some(level) => self.store_level(number, level)?,
+            None => true,
+        };
         if let Some(process) = &mut self.members[number].process {
             if let Some(admission) = effects.admission.take() {
                 process.admission = admission;
@@ -248,12 +251,14 @@ impl Cluster {
         for effect in effects.log.drain(..) {
             alive = alive && self.survives(number);
             if alive {
+                self.check_commit(number, &effect)?;
                 self.log_effect(number, effect);
             }
         }
         for effect in effects.checkpoint.drain(..) {
             alive = alive && self.survives(number);
             if alive {
+                self.check_checkpoint(number, &effect)?;
                 self.checkpoint_effect(number, effect);
             }
         }

@@ -4,7 +4,7 @@
 //! is refused for its directory learns so at each attempt, as when it connects.
 
 use kontiki_engine::base::planted::Defect;
-use kontiki_engine::base::{FeatureLevel, Incarnation, Term};
+use kontiki_engine::base::{Incarnation, Term};
 use kontiki_engine::raft::{Body, Message};
 use kontiki_engine::shard::event::{Event, Greeting, PeerMessage, Refusal, Rejection};
 use kontiki_engine::shard::peer_queue;
@@ -134,7 +134,7 @@ impl Cluster {
             history: member.stale.or(history).unwrap_or_default(),
             incarnation: member.incarnation(),
             committed: admission.is_some_and(|own| own.peer_incarnations.own_committed),
-            level: FeatureLevel::NEWEST,
+            level: self.setup_of(number).level,
         }
     }
 

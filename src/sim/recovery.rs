@@ -97,7 +97,7 @@ pub(super) fn recover(
     })
 }
 
-fn restore(bytes: &[u8], identity: LogIdentity) -> Result<Restored, CheckpointError> {
+pub(super) fn restore(bytes: &[u8], identity: LogIdentity) -> Result<Restored, CheckpointError> {
     let mut reader = Reader::new(identity.cluster, identity.shard);
     for block in bytes.chunks(CHECKPOINT_BLOCK_BYTES) {
         reader.push(block)?;

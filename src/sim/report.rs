@@ -68,6 +68,9 @@ statistics! {
     starts,
     /// Graceful stops that were completed; part of the crashes.
     stops,
+    /// Members that got the newest build, and that went back to the previous one.
+    upgrades,
+    rollbacks,
     /// Requests that were rejected with NOSPACE.
     no_space,
     /// Requests of the operator to clear an alarm.

@@ -1,4 +1,4 @@
-//! A rolling restart without other faults, which no application may notice.
+//! A rolling restart or upgrade without other faults, which no application may notice.
 //!
 //! The operator stops one member after the other, and waits until it is ready again. Every request that a ready member
 //! accepts must succeed. Clients renew leases at any ready member, and none of these leases may end.
@@ -63,6 +63,7 @@ impl Cluster {
                 .waiting
                 .swap_remove(self.dice.place(rolling.waiting.len()));
             rolling.restarting = Some((number, self.members[number].life));
+            self.upgrade(number);
             self.terminate(number);
         } else {
             let last = rolling.ready_since.iter().copied().max();

@@ -70,7 +70,7 @@ const SERVES: Step = ("the cluster serves", |cluster| {
 });
 const HAS_ALL_FEATURES: Step = ("the cluster has leases and users", |cluster| {
     let level = |shard: &Shard| shard.cluster().feature_level();
-    Ok(cluster.shard(0).map(level) == Some(FeatureLevel::NEWEST))
+    Ok(cluster.shard(0).map(level) >= Some(FeatureLevel::OLDEST))
 });
 const SETTLES: Step = ("all members vote", |cluster| {
     let has_grown = cluster.replicas.committed_index() >= SETTLED_INDEX;

@@ -1,6 +1,7 @@
-//! Members that begin with little memory, and their upgrade amid the faults.
+//! Members that begin with the previous release or with little memory, and their upgrade amid the faults.
 //!
-//! The operator replaces one setup after the other, by a graceful stop. From the calm on, no member has a limit.
+//! The operator replaces one setup after the other, by a graceful stop, and sometimes rolls one back. From the calm on, all
+//! members have the newest build and no limit.
 
 use std::time::Duration;
 
@@ -19,14 +20,18 @@ use super::trace::What;
 /// Time between two looks of the operator at setups and alarms.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Memory limit with which a member starts.
+/// Build and memory limit with which a member starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Setup {
+    pub level: FeatureLevel,
     pub limit: Option<Limit>,
 }
 
 impl Setup {
-    pub const UPGRADED: Setup = Setup { limit: None };
+    pub const UPGRADED: Setup = Setup {
+        level: FeatureLevel::NEWEST,
+        limit: None,
+    };
 
     /// Draws the setup with which a run begins.
     pub(super) fn draw(conditions: &Conditions, dice: &mut Dice) -> Setup {
@@ -34,8 +39,18 @@ impl Setup {
             None => dice.below(4) == 0,
             Some(runbook) => runbook == Runbook::OutOfSpace,
         };
+        let limit = is_limited.then(|| Limit::draw(conditions, dice));
+        let is_old = match conditions.runbook {
+            None => dice.below(4) == 0,
+            Some(runbook) => runbook == Runbook::GracefulRestart && dice.below(2) == 0,
+        };
         Setup {
-            limit: is_limited.then(|| Limit::draw(conditions, dice)),
+            level: if is_old {
+                FeatureLevel::OLDEST
+            } else {
+                FeatureLevel::NEWEST
+            },
+            limit,
         }
     }
 }
@@ -68,6 +83,9 @@ impl Cluster {
         if old.is_empty() || self.group.newest().is_empty() {
             return false;
         }
+        if self.roll_back_one() {
+            return true;
+        }
         let next = old[self.dice.place(old.len())];
         self.upgrade(next);
         self.terminate(next);
@@ -79,11 +97,28 @@ impl Cluster {
         true
     }
 
+    /// Sometimes takes a member back to the previous release, while another member still has it.
+    fn roll_back_one(&mut self) -> bool {
+        let (new, old): (Vec<_>, Vec<_>) = (self.serving().into_iter())
+            .partition(|&number| self.members[number].setup.level == FeatureLevel::NEWEST);
+        if new.is_empty() || old.is_empty() || self.dice.below(4) != 0 {
+            return false;
+        }
+        let number = new[self.dice.place(new.len())];
+        let member = &mut self.members[number];
+        (member.setup.level, member.was_downgraded) = (FeatureLevel::OLDEST, true);
+        self.statistics.rollbacks += 1;
+        self.line(number, What::Says("is rolled back"));
+        self.terminate(number);
+        true
+    }
+
     /// Installs the new setup for the next start of a member, and for all members that are added later.
     pub(super) fn upgrade(&mut self, number: usize) {
         self.conditions.setup = Setup::UPGRADED;
         let before = std::mem::replace(&mut self.members[number].setup, Setup::UPGRADED);
         if before != Setup::UPGRADED {
+            self.statistics.upgrades += u64::from(before.level < FeatureLevel::NEWEST);
             self.line(number, What::Says("is upgraded"));
         }
     }

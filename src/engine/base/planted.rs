@@ -48,6 +48,8 @@ pub enum Defect {
     CompactedChangesSkipped,
     /// A renewed lease does not last any longer.
     LeaseNotRenewed,
+    /// The log stores a new feature level before the identity allows it.
+    StoredBeforeIdentity,
     /// An entry of an older term is committed by counting.
     OlderTermCommitted,
     /// An entry is committed when the leader alone has it.
@@ -176,6 +178,7 @@ impl Defect {
         Defect::ProgressBeforeChanges,
         Defect::CompactedChangesSkipped,
         Defect::LeaseNotRenewed,
+        Defect::StoredBeforeIdentity,
         Defect::OlderTermCommitted,
         Defect::CommittedByOne,
         Defect::VoteBeforeSync,

@@ -62,6 +62,8 @@ pub enum Event<'a> {
     PeerStalled(MemberId),
     /// The file of [`Effects::known_members`] is on disk.
     KnownMembersStored(KnownMembers),
+    /// The level of [`Effects::store_level`] is on disk.
+    LevelStored(FeatureLevel),
     /// Result of one of [`Effects::log_reads`].
     LogRead {
         /// From the request.
@@ -128,6 +130,8 @@ pub struct Effects {
     pub log_reads: Vec<LogRead>,
     /// Write this beside the log, sync, then [`Event::KnownMembersStored`].
     pub known_members: Option<KnownMembers>,
+    /// Raise the member's identity to this level, in both copies, sync, then [`Event::LevelStored`].
+    pub store_level: Option<FeatureLevel>,
     /// News for the operator; the driver only logs them.
     pub notices: Vec<Notice>,
     /// This member must not go on: say why, and end.
@@ -148,12 +152,14 @@ impl Effects {
             admission,
             log_reads,
             known_members,
+            store_level,
             notices,
             end,
         } = self;
         (checkpoint.len() | questions.len() | log_reads.len() | notices.len()) != 0
             || admission.is_some()
             || known_members.is_some()
+            || store_level.is_some()
             || end.is_some()
     }
 }

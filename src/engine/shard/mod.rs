@@ -86,6 +86,8 @@ pub struct Settings {
     pub version: (u32, u32),
     /// Highest feature level that this build knows: [`FeatureLevel::NEWEST`], unless a test plays another build.
     pub level: FeatureLevel,
+    /// Highest feature level that the identity of the data directory allows.
+    pub stored_level: FeatureLevel,
     /// `--quota-backend-bytes` in force; `None` is no quota.
     pub quota_bytes: Option<u64>,
     /// Memory the process may use, in bytes; above it writes that grow the keyspace are refused.
@@ -263,11 +265,15 @@ impl Shard {
         log.set_hard_state(raft.hard_state());
         let has_peers = has_others(id, raft.membership().members());
         log.keep_recent(settings.recent_bytes(has_peers));
+        let mut storage =
+            Storage::new(log, settings.checkpoints, checkpoint, settings.stored_level);
+        // The identity file may have come from a backup.
+        storage.level.require(state.cluster.feature_level_at_head());
         Shard {
             raft,
             outputs: Vec::new(),
             state,
-            storage: Storage::new(log, settings.checkpoints, checkpoint),
+            storage,
             requests: Requests::new(settings.seed),
             leases: LeaseTimers::default(),
             compactor: AutoCompactor::default(),
@@ -358,6 +364,7 @@ impl Shard {
             }
             Event::PeerStalled(peer) => self.raft.peer_stalled(peer, now),
             Event::KnownMembersStored(stored) => self.known_members_stored(&stored),
+            Event::LevelStored(level) => self.level_stored(level),
             Event::LogRead { read, bytes } => self.log_read(&read, &bytes),
             Event::Tick { memory_used_bytes } => self.tick(memory_used_bytes, now, effects),
             Event::LogIdle => {

@@ -150,7 +150,9 @@ impl Shard {
     }
 
     fn drive_log(&mut self, now: Instant, effects: &mut Effects) {
-        if !self.storage.log.in_flight() {
+        if self.awaits_stored_level() && !self.settings.planted.has(Defect::StoredBeforeIdentity) {
+            self.waits_for_file(now);
+        } else if !self.storage.log.in_flight() {
             match self.storage.log.commit() {
                 CommitStep::Nothing => {}
                 CommitStep::Commit(commit) => {
@@ -175,7 +177,7 @@ impl Shard {
                         self.sync_begins(now);
                         effects.log.push(LogEffect::Commit(seal));
                     }
-                    None => self.waits_for_segment(now),
+                    None => self.waits_for_file(now),
                 },
             }
         }
@@ -226,6 +228,11 @@ impl Shard {
         }
         if let Some(known) = self.group.begin_storing() {
             effects.known_members = Some(known);
+        }
+        if self.awaits_stored_level()
+            && let Some(level) = self.storage.level.begin_storing()
+        {
+            effects.store_level = Some(level);
         }
         effects.end = self.end;
     }

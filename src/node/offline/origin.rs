@@ -5,7 +5,7 @@ use kontiki_datadir::held::HeldFile;
 use kontiki_datadir::identity::{self, FirstMember, Identity};
 use kontiki_datadir::known;
 use kontiki_datadir::marks::Mark;
-use kontiki_engine::base::{ClusterId, Incarnation, MemberId};
+use kontiki_engine::base::{ClusterId, FeatureLevel, Incarnation, MemberId};
 use kontiki_engine::shard::Prefixes;
 use kontiki_engine::shard::event::KnownMembers;
 use kontiki_engine::shard::held::Held;
@@ -25,6 +25,7 @@ pub(crate) struct Origin {
 pub(crate) struct Stored {
     pub(crate) held: Held,
     pub(crate) has_large_values: bool,
+    pub(crate) level: FeatureLevel,
 }
 
 impl Origin {
@@ -53,6 +54,7 @@ impl Origin {
         let has_checkpoint = !checkpoints.is_empty();
         let incarnation = identity::random_u128()
             .map_err(|source| failed(directory.path(), "read random bytes", source))?;
+        let levels = checkpoints.iter().map(|stored| stored.level);
         let identity = Identity {
             cluster: self.cluster,
             member: self.member,
@@ -63,6 +65,7 @@ impl Origin {
             prefixes: self.prefixes,
             restored_from: self.restored_from,
             has_large_values: checkpoints.iter().any(|stored| stored.has_large_values),
+            level: levels.fold(FeatureLevel::OLDEST, Ord::max),
         };
 
         let known = KnownMembers {

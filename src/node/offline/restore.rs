@@ -370,6 +370,7 @@ fn read_back(
     Ok(Stored {
         held: loaded.held.expect("the rows of the checkpoint are known"),
         has_large_values,
+        level: replayed.feature_level(),
     })
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_lite::FutureExt;
 use futures_util::future::{join_all, try_join_all};
 use kontiki_client::clock::Clock;
-use kontiki_datadir::identity::FirstMember;
+use kontiki_datadir::identity::{FirstMember, IdentityFiles};
 use kontiki_datadir::log::WriteMode;
 use kontiki_engine::base::limits::{CONNECTION_DRAIN_SECONDS_MAX, HAND_OVER_SECONDS_MAX};
 use kontiki_engine::shard::event::{self, Identity};
@@ -37,6 +37,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 pub(super) struct Shared {
     pub(super) clock: Clock,
     pub(super) identity: Identity,
+    pub(super) identity_files: Arc<IdentityFiles>,
     /// The members that the cluster began with.
     pub(super) first_members: Vec<FirstMember>,
     pub(super) peer_tls: Option<Arc<Tls>>,

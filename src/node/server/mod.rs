@@ -32,7 +32,7 @@ use kontiki_client::clock::Clock;
 use kontiki_client::tls::{TlsError, is_valid_server_name};
 use kontiki_datadir::device::DeviceReport;
 use kontiki_datadir::directory::{DataDirectory, DirectoryError};
-use kontiki_datadir::identity::{self, Identity, IdentityError};
+use kontiki_datadir::identity::{self, Identity, IdentityError, IdentityFiles};
 use kontiki_datadir::known::KnownError;
 use kontiki_datadir::log::WriteMode;
 use kontiki_datadir::marks::Mark;
@@ -231,6 +231,7 @@ pub fn run(config: Config) -> Result<(), ServerError> {
     let shared = Arc::new(Shared {
         clock: Clock::new(),
         identity: shards[0].settings.identity,
+        identity_files: Arc::new(IdentityFiles::new(&directory, identity.clone())),
         first_members: identity.first_members.clone(),
         peer_tls,
         edge: EdgeConfig {

@@ -120,6 +120,7 @@ pub(super) fn shard_settings(
         known,
         version: CLUSTER_VERSION,
         level: FeatureLevel::NEWEST,
+        stored_level: identity.level,
         quota_bytes: config.limits.quota_bytes,
         write_keys_max: config.limits.write_keys_max,
         auto_compaction: config.auto_compaction,

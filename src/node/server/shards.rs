@@ -287,6 +287,7 @@ async fn recover_shard(
         checkpoint_responses,
         recorder,
         log_directory: directory.clone(),
+        identity: Arc::clone(&shared.identity_files),
         doorbell: line.doorbell,
         local: line.outbound,
         remote: requests,

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use kontiki_client::clock::Clock;
 use kontiki_datadir::checkpoint::{CheckpointResponse, CheckpointThread};
+use kontiki_datadir::identity::IdentityFiles;
 use kontiki_datadir::log::{LogDone, LogWriter};
 use kontiki_datadir::segments::{DiskResponse, DiskThread, PreparedSegment};
 use kontiki_datadir::{presence, removed};
@@ -93,6 +94,8 @@ pub struct ShardCore {
     pub recorder: Recorder,
     /// Directory of the segments.
     pub log_directory: PathBuf,
+    /// Identity of the member, for a new feature level.
+    pub identity: Arc<IdentityFiles>,
     /// Doorbell that wakes the shard's task.
     pub doorbell: Rc<Doorbell>,
     /// Requests of this core's connections.
@@ -198,6 +201,7 @@ impl Turns {
             peers,
             core.clock,
             core.log_directory.clone(),
+            Arc::clone(&core.identity),
             core.writer.mode(),
         );
         Turns {

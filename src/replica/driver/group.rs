@@ -1,17 +1,20 @@
 //! The side of a shard's core that serves the other members of its group.
 //!
 //! Owns the connections to the peers, the timer for heartbeats and elections, reads of the log for followers that lag,
-//! and the file about known members. Must never wait: slow work runs on background threads, and its results are events
-//! of a later turn.
+//! and the writes of known members and of the identity. Must never wait: slow work runs on background threads, and its
+//! results are events of a later turn.
 
 use std::collections::VecDeque;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use kontiki_client::clock::{Clock, pause};
+use kontiki_datadir::directory::DirectoryError;
 use kontiki_datadir::diverged;
+use kontiki_datadir::identity::IdentityFiles;
 use kontiki_datadir::known;
 use kontiki_datadir::log::WriteMode;
 use kontiki_datadir::presence;
@@ -74,6 +77,12 @@ pub enum PeerEvent {
     Silent(MemberId),
 }
 
+/// Content of a small file that is durable.
+enum Stored {
+    Known(KnownMembers),
+    Level(FeatureLevel),
+}
+
 /// A member's side of its group.
 pub(super) struct Group {
     pub(super) peers: Box<dyn Peers>,
@@ -83,10 +92,11 @@ pub(super) struct Group {
     log_reads: LogReads,
     /// Parts of the log that were read, until the next turn.
     reads: VecDeque<(LogRead, Vec<u8>)>,
-    /// Results of the thread that stores the file about members; one write at a time is in flight.
-    stored_sender: Sender<KnownMembers>,
-    stored: Receiver<KnownMembers>,
-    stored_events: VecDeque<KnownMembers>,
+    identity: Arc<IdentityFiles>,
+    /// Results of the threads that store small files; one write of each kind is in flight at a time.
+    stored_sender: Sender<Stored>,
+    stored: Receiver<Stored>,
+    stored_events: VecDeque<Stored>,
     /// Peer URLs as last handed to `peers`.
     others: Vec<(MemberId, Vec<String>)>,
     /// Timer that fires at the shard's next deadline or earlier.
@@ -103,14 +113,16 @@ impl Group {
         peers: Box<dyn Peers>,
         clock: Clock,
         log_directory: PathBuf,
+        identity: Arc<IdentityFiles>,
         mode: WriteMode,
     ) -> Group {
-        let (stored_sender, stored) = mailbox(1);
+        let (stored_sender, stored) = mailbox(2);
         Group {
             peers,
             clock,
             log_reads: LogReads::start(log_directory.clone(), mode),
             log_directory,
+            identity,
             events: VecDeque::new(),
             reads: VecDeque::new(),
             stored_sender,
@@ -177,7 +189,10 @@ impl Group {
             });
         }
         if let Some(stored) = self.stored_events.pop_front() {
-            return Some(Event::KnownMembersStored(stored));
+            return Some(match stored {
+                Stored::Known(known) => Event::KnownMembersStored(known),
+                Stored::Level(level) => Event::LevelStored(level),
+            });
         }
         let (read, bytes) = self.reads.pop_front()?;
         Some(Event::LogRead { read, bytes })
@@ -194,7 +209,10 @@ impl Group {
             self.log_reads.request(read);
         }
         if let Some(known) = effects.known_members.take() {
-            self.store(known);
+            self.store(Stored::Known(known));
+        }
+        if let Some(level) = effects.store_level.take() {
+            self.store(Stored::Level(level));
         }
         match effects.end {
             None => {}
@@ -265,12 +283,16 @@ impl Group {
         self.deadline = Some((due, sleep(span)));
     }
 
-    /// Stores the file about members on a background thread, because that waits for the disk twice.
-    fn store(&self, known: KnownMembers) {
-        let (directory, done) = (self.log_directory.clone(), self.stored_sender.clone());
-        let thread = spawn_background("known-members", move || {
-            store_known_members(&directory, &known);
-            done.send_waiting(known);
+    /// Stores a small file on a background thread, because that waits for the disk twice.
+    fn store(&self, content: Stored) {
+        let (directory, identity) = (self.log_directory.clone(), Arc::clone(&self.identity));
+        let done = self.stored_sender.clone();
+        let thread = spawn_background("small-file", move || {
+            store_patiently(|| match &content {
+                Stored::Known(known) => known::store(&directory, known),
+                Stored::Level(level) => identity.raise(*level),
+            });
+            done.send_waiting(content);
         });
         if let Err(error) = thread {
             fatal(format_args!("cannot start a thread: {error}"));
@@ -278,10 +300,10 @@ impl Group {
     }
 }
 
-/// Stores the file about members, and waits while the disk is full or the files are deleted: the shard acts on it only afterwards.
-fn store_known_members(directory: &Path, known: &KnownMembers) {
+/// Stores a file, and waits while the disk is full or the files are deleted: the shard acts on it only afterwards.
+fn store_patiently(store: impl Fn() -> Result<(), DirectoryError>) {
     loop {
-        match known::store(directory, known) {
+        match store() {
             Ok(()) => return,
             Err(error) if error.is_out_of_space() || presence::check_deleted() => {
                 pause(SPACE_RETRY);

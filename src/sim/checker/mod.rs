@@ -61,6 +61,8 @@ pub enum Promise {
     DamageNoticed,
     /// A directory serves the member it was made for, and no other.
     OwnDirectory,
+    /// A member stores nothing above the feature level of its identity, and the level waits for the oldest member.
+    KnownLevel,
     /// The stored values stay within the quota and the memory budget.
     WithinLimit,
     /// A write that was cancelled at the leader does not follow its client's next write.

@@ -36,6 +36,12 @@ impl Disk {
         self.naming = None;
     }
 
+    /// Returns the content of the unfinished checkpoint.
+    #[must_use]
+    pub fn unfinished_checkpoint(&self) -> &[u8] {
+        &self.writing
+    }
+
     /// Begins to sync and name the file: from now on a crash may leave it under its name.
     pub fn name_checkpoint(&mut self, index: Index, source: Source) {
         self.naming = Some((index, source));

@@ -74,10 +74,12 @@ type Count = fn(&Statistics) -> u64;
 
 /// So much must happen in a hundred seeds of at least three members and ten minutes each: fewer, and the seeds are not worth
 /// what they seem to be.
-const MINIMUMS_PER_100_SEEDS: [(&str, u64, Count); 35] = [
+const MINIMUMS_PER_100_SEEDS: [(&str, u64, Count); 37] = [
     ("runbooks", 12, |all| all.runbooks),
     ("changes of users and roles", 5_000, |all| all.auth_changes),
     ("graceful stops", 500, |all| all.stops),
+    ("upgraded members", 25, |all| all.upgrades),
+    ("rollbacks", 3, |all| all.rollbacks),
     ("requests to disarm", 20, |all| all.disarms),
     ("findings of scrubs", 100, |all| all.scrub_findings),
     ("write rounds", 10_000, |all| all.write_rounds),
@@ -438,9 +440,11 @@ impl Findings {
             statistics.foreign_directories,
         );
         println!(
-            "maintenance: {} graceful stops, {} times NOSPACE, {} requests to disarm, {} findings of scrubs, \
-             {} changes of the leader beside an overfull member",
+            "maintenance: {} graceful stops, {} upgrades, {} rollbacks, {} times NOSPACE, {} requests to disarm, \
+             {} findings of scrubs, {} changes of the leader beside an overfull member",
             statistics.stops,
+            statistics.upgrades,
+            statistics.rollbacks,
             statistics.no_space,
             statistics.disarms,
             statistics.scrub_findings,

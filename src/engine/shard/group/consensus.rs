@@ -323,6 +323,7 @@ impl Shard {
             }
             let changes_membership = facts.changes.iter().any(ClusterChange::is_membership);
             self.state.change_cluster(index, facts.changes);
+            self.require_head_level();
             if changes_membership {
                 let membership = self.state.cluster.membership_at_head();
                 self.raft

@@ -268,10 +268,11 @@ impl Shard {
         self.read_blocks(now, steps);
         let log_exists = self.storage.log.durable_commit() > CommitSequence(0);
         if let Some(receiving) = &mut self.storage.checkpoints.incoming.receiving
-            && receiving.whole.is_some()
+            && let Some(whole) = &receiving.whole
             && receiving.file == File::Growing
             // Term and vote are in the log alone: a checkpoint without one would be taken for a loss.
             && log_exists
+            && self.storage.level.require(whole.replayed.feature_level())
         {
             receiving.file = File::Finishing;
             let finish = CheckpointEffect::Finish(receiving.id, Source::Member);

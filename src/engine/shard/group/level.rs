@@ -106,6 +106,7 @@ impl Shard {
         if !changes.is_empty() {
             // Without room in the log, the next tick tries again.
             let _appended = self.append_cluster_changes(changes);
+            self.require_head_level();
         }
     }
 

@@ -48,6 +48,12 @@ impl Replayed {
         self.state.cluster.migration()
     }
 
+    /// Returns the feature level at the end of the log.
+    #[must_use]
+    pub fn feature_level(&self) -> FeatureLevel {
+        self.state.cluster.feature_level_at_head()
+    }
+
     /// Returns the feature level at the end of the log, if a downgrade is enabled there.
     #[must_use]
     pub fn downgrade_level(&self) -> Option<FeatureLevel> {

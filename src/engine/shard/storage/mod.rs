@@ -6,14 +6,16 @@ pub(crate) mod memory;
 pub(crate) mod repair;
 pub(crate) mod space;
 pub(crate) mod stall;
+mod stored_level;
 
 use self::checkpoints::{CheckpointLimits, CheckpointSummary, Checkpoints};
 use self::memory::Memory;
 use self::repair::Repair;
 use self::space::DiskSpace;
 use self::stall::SyncWatch;
+use self::stored_level::StoredLevel;
 use super::event::LogEffect;
-use crate::base::Instant;
+use crate::base::{FeatureLevel, Instant};
 use crate::wal::{Appender, Commit, Durable, PreparedSegment, SegmentOpening};
 
 /// The log and the checkpoints of this member.
@@ -31,6 +33,7 @@ pub(crate) struct Storage {
     pub(crate) repair: Repair,
     /// Duration of the sync in flight.
     pub(crate) sync: SyncWatch,
+    pub(crate) level: StoredLevel,
     /// Time since which files of this member are deleted.
     deleted_since: Option<Instant>,
 }
@@ -41,6 +44,7 @@ impl Storage {
         log: Appender,
         limits: CheckpointLimits,
         last: Option<CheckpointSummary>,
+        stored_level: FeatureLevel,
     ) -> Storage {
         Storage {
             log,
@@ -51,6 +55,7 @@ impl Storage {
             checkpoints: Checkpoints::new(limits, last),
             repair: Repair::default(),
             sync: SyncWatch::default(),
+            level: StoredLevel::new(stored_level),
             deleted_since: None,
         }
     }

@@ -66,9 +66,9 @@ impl Shard {
         });
     }
 
-    /// The log goes on only with a segment that the driver is still preparing, on the same disk. Making the first one takes
+    /// The log goes on only with a segment or an identity that the driver is still writing. Making the first segment takes
     /// a while on any disk.
-    pub(in crate::shard) fn waits_for_segment(&mut self, now: Instant) {
+    pub(in crate::shard) fn waits_for_file(&mut self, now: Instant) {
         let is_first = self.storage.log.segments().next().is_none();
         let is_full = self.storage.space.lacks_segment;
         if self.storage.sync.under_way.is_none() && !is_full && !is_first {

@@ -85,6 +85,8 @@ pub(crate) struct Driver {
     pub(crate) disk_hangs: bool,
     /// Follower for which it completes no reads of the log.
     pub(crate) reads_hang_for: Option<MemberId>,
+    /// Whether it completes no write of the identity.
+    pub(crate) identity_hangs: bool,
     /// Whether it prepares no segments.
     pub(crate) prepares_nothing: bool,
     /// Duration of a sync of the log.
@@ -149,6 +151,7 @@ pub(crate) fn settings() -> Settings {
         },
         version: (3, 7),
         level: FeatureLevel::NEWEST,
+        stored_level: FeatureLevel::NEWEST,
         quota_bytes: None,
         write_keys_max: WRITE_KEYS_DEFAULT,
         token_ttl: Duration::from_mins(5),
@@ -272,6 +275,7 @@ impl Driver {
             recycled: 0,
             disk_hangs: false,
             reads_hang_for: None,
+            identity_hangs: false,
             prepares_nothing: false,
             sync_takes: Duration::ZERO,
             sync_ends: None,
@@ -410,6 +414,13 @@ impl Driver {
         if let Some(known) = self.effects.known_members.take() {
             self.disk.known = known.clone();
             self.hand_in(Event::KnownMembersStored(known));
+            return true;
+        }
+        if !self.identity_hangs
+            && let Some(level) = self.effects.store_level.take()
+        {
+            self.settings.stored_level = level;
+            self.hand_in(Event::LevelStored(level));
             return true;
         }
         let mut reads = self.effects.log_reads.iter();

@@ -156,3 +156,66 @@ fn downgrade_holds_only_higher_levels() {
     driver.tick();
     assert_eq!(level(&driver), NEXT);
 }
+
+/// Returns three members of the previous release, whose identities have its level.
+fn previous_release() -> Group {
+    let start = |id| {
+        let mut settings = settings_of(id, 3, 1 << 20);
+        (settings.level, settings.stored_level) = (FeatureLevel::OLDEST, FeatureLevel::OLDEST);
+        (MemberId(id), Driver::recover(Disk::default(), settings))
+    };
+    let mut group = Group {
+        members: (1..=3).map(start).collect(),
+        ..Group::default()
+    };
+    group.run(4 * SECOND);
+    group
+}
+
+/// Goal: no identity changes before the last member is upgraded. Then a follower's log waits for its identity, while the
+/// other members commit.
+#[test]
+fn log_waits_for_the_identity() {
+    let mut group = previous_release();
+    let last = group.followers()[0];
+    let levels = |group: &Group| {
+        let drivers = group.members.values();
+        Vec::from_iter(drivers.map(|driver| driver.settings.stored_level))
+    };
+    for id in (1..=3).map(MemberId).filter(|&id| id != last) {
+        group.restart(id, FeatureLevel::NEWEST);
+        group.run(4 * SECOND);
+    }
+    let leader = group.leader();
+    let slow = group.followers().into_iter().find(|&id| id != last);
+    let slow = slow.expect("one of two upgraded members follows");
+    assert_eq!(levels(&group), [FeatureLevel::OLDEST; 3]);
+
+    group.member(slow).identity_hangs = true;
+    group.restart(last, FeatureLevel::NEWEST);
+    group.run(4 * SECOND);
+    group.call(leader, put("k", "v")).expect("a majority");
+    let Driver { disk, settings, .. } = group.member(slow);
+    let after_crash = Driver::recover(disk.clone(), settings.clone());
+    let level = after_crash.shard.cluster().feature_level_at_head();
+    assert_eq!(level, FeatureLevel::OLDEST);
+    let log = group.member(slow).shard.log();
+    assert!(log.durable_index() < log.last_index());
+
+    group.member(slow).identity_hangs = false;
+    group.run(SECOND);
+    assert_eq!(levels(&group), [FeatureLevel::NEWEST; 3]);
+    let log = group.member(slow).shard.log();
+    assert_eq!(log.durable_index(), log.last_index());
+}
+
+/// Goal: an old identity that was restored beside newer data is raised at the start.
+#[test]
+fn old_identity_is_raised_again() {
+    let Driver {
+        disk, mut settings, ..
+    } = Driver::start(Disk::default(), settings());
+    settings.stored_level = FeatureLevel::OLDEST;
+    let driver = Driver::start(disk, settings);
+    assert_eq!(driver.settings.stored_level, FeatureLevel::NEWEST);
+}

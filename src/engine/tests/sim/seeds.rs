@@ -93,7 +93,7 @@ fn three_members() {
             all.calm_slow > 0,
             all.bad_checkpoints > 5 && all.unreadable > 3,
             all.greetings_refused > 5,
-            all.stops > 10,
+            all.stops > 10 && all.upgrades > 2 && all.rollbacks > 0,
             all.scrub_findings > 2,
             all.durable_notices > 100,
             all.heap_passes > 20,

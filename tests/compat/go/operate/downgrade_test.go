@@ -52,7 +52,7 @@ func TestDowngrade(t *testing.T) {
 		shows("3.6")
 		if members[0].Kind.Name == "kontiki" {
 			// The data alone would need only level 3.
-			awaitSeries(t, members[0], "kontiki_feature_level", 12, many)
+			awaitSeries(t, members[0], "kontiki_feature_level", 13, many)
 		}
 		step(pb.DowngradeRequest_CANCEL, "")
 		shows("3.7")
@@ -60,7 +60,7 @@ func TestDowngrade(t *testing.T) {
 	}
 	members := member.Cluster(t, member.Subject(t), 3)
 	for _, m := range members {
-		awaitSeries(t, m, "kontiki_feature_level", 5, many)
+		awaitSeries(t, m, "kontiki_feature_level", 13, many)
 	}
 	if ours, theirs := transcript(members), transcript(member.Cluster(t, member.Newest(t), 1)); !slices.Equal(ours, theirs) {
 		t.Errorf("kontiki:\n%s\netcd:\n%s", strings.Join(ours, ""), strings.Join(theirs, ""))
