@@ -1,4 +1,4 @@
-//! Clients with many large writes at once: large values, or failed compares with large and small responses.
+//! Clients with many large writes at once: large values, edits of one, or failed compares with large and small responses.
 //!
 //! Some of them cancel their puts, and then delete the key. If one leader has had all these requests, no cancelled put
 //! may follow the deletion. Across a link, an election or a resumption, a write without an effect is tried again, and
@@ -15,7 +15,7 @@ use kontiki_engine::keyspace::request::{
 };
 use kontiki_engine::shard::event::{Answer, Request};
 
-use super::checker::history::value_of;
+use super::checker::history::{edit_of, value_of};
 use super::checker::{Promise, Verdict, broken};
 use super::clock::Moment;
 use super::cluster::{Cluster, Next};
@@ -51,16 +51,23 @@ impl Cluster {
             .map(|shard| shard.raft().term());
         let kind = self.link_dice.below(if only_compares { 1 } else { 3 });
         let (reads, cancels) = (kind == 0, kind == 1 && self.flood.calls.is_empty());
+        // Such puts are logged as tiny differences.
+        let edited = (self.link_dice.below(3) == 0).then(|| value_of(first, 0, VALUE_BYTES));
         let mut calls = Vec::new();
         for place in 0..self.link_dice.between(2, REQUESTS_MAX) {
-            let put = |size| PutRequest {
+            let operation = self.history.next_operation();
+            let put = |value| PutRequest {
                 key: key(0),
-                value: value_of(self.history.next_operation(), 0, size),
+                value,
                 ..PutRequest::default()
             };
             let request = match reads && place > 0 {
-                true => self.failed_compare(put(0), place % 4 != 0),
-                false => put(VALUE_BYTES).into(),
+                true => self.failed_compare(put(value_of(operation, 0, 0)), place % 4 != 0),
+                false => put(match &edited {
+                    Some(value) => edit_of((operation, 0), value, 0..0, 0),
+                    None => value_of(operation, 0, VALUE_BYTES),
+                })
+                .into(),
             };
             if let Some(mut request) = self.begin_call(number, request, "flood", false) {
                 request.group = request.ticket.connection % 2;

@@ -1,8 +1,10 @@
 //! The clients' requests, drawn at random with a preference for interesting responses.
 //!
-//! Every value is unique. Compares are built from the store's content, so they hold about half of the time. Reads of
-//! old revisions fall on both sides of the floor. A client never repeats a request: one without a response stays
-//! unknown.
+//! Every value that a client sends is unique. Most puts to a document edit its committed value, which may be outdated by
+//! the time of the evaluation. Compares are built from the store's content, so they hold about half of the time. Reads of
+//! old revisions fall on both sides of the floor. A client never repeats a request: one without a response stays unknown.
+
+use std::ops::Range;
 
 use bytes::Bytes;
 use kontiki_engine::base::{LeaseId, ShardId};
@@ -12,7 +14,7 @@ use kontiki_engine::keyspace::request::{
 };
 use kontiki_engine::shard::event::{LeaseRequest, LocalRequest, Request, WriteRequest};
 
-use super::checker::history::{History, value_of};
+use super::checker::history::{History, edit_of, value_of};
 use super::conditions::Conditions;
 use super::dice::Dice;
 
@@ -22,6 +24,8 @@ const TXN_PUTS_MAX: u64 = 3;
 pub(super) const LEASES_USED: usize = 4;
 /// Fewest revisions that a compaction keeps.
 const COMPACTION_KEEPS: i64 = 5;
+/// Sizes of the values that clients keep editing. The smallest are too small for a difference.
+const DOCUMENT_BYTES: Range<usize> = 180..900;
 
 #[derive(Clone, Copy)]
 enum Kind {
@@ -91,14 +95,14 @@ impl Workload {
         match kind {
             Kind::Put => {
                 let key = self.key();
-                (Request::from(self.put(key, number, 0)), "put")
+                (Request::from(self.put(history, key, 0)), "put")
             }
             Kind::PutLeased => {
                 let key = self.key();
                 let lease = self.lease(leases);
                 let put = PutRequest {
                     lease,
-                    ..self.put(key, number, 0)
+                    ..self.put(history, key, 0)
                 };
                 (Request::from(put), "put with a lease")
             }
@@ -138,7 +142,7 @@ impl Workload {
                 range.revision = oldest + self.dice.below((newest - oldest + 1) as u64) as i64;
                 (Request::from(range), "old range")
             }
-            Kind::Txn => (Request::from(self.txn(history, number)), "txn"),
+            Kind::Txn => (Request::from(self.txn(history)), "txn"),
             Kind::ReadTxn => (Request::from(self.read_txn(history)), "read txn"),
             Kind::Compact => {
                 let newest = history.seen() - COMPACTION_KEEPS;
@@ -193,14 +197,42 @@ impl Workload {
         }
     }
 
-    fn put(&mut self, key: Bytes, operation: u32, number: usize) -> PutRequest {
+    /// Returns the value for the n-th put of the next request.
+    fn value(&mut self, history: &History, key: &[u8], number: usize) -> Bytes {
+        let (model, operation) = (history.model(), history.next_operation());
+        let held = model
+            .key_at(key, model.revision())
+            .unwrap_or_default()
+            .value;
+        let is_edited = match held.len() {
+            size if DOCUMENT_BYTES.contains(&size) => self.dice.below(10) != 0,
+            size => size >= DOCUMENT_BYTES.end && self.dice.below(4) == 0,
+        };
+        if is_edited {
+            // Some edits are too large for a difference. No value grows beyond the longest fresh one.
+            let most = if self.dice.below(5) == 0 {
+                held.len()
+            } else {
+                24
+            };
+            let removed = self.dice.place(most);
+            let from = self.dice.place(held.len() - removed);
+            let room = (self.value_long_max + removed).saturating_sub(held.len());
+            let inserted = (removed + self.dice.place(17)).saturating_sub(8).min(room);
+            return edit_of((operation, number), &held, from..from + removed, inserted);
+        }
         let padding = match self.dice.below(30) {
             0 => self.dice.place(self.value_long_max),
+            1 | 2 => DOCUMENT_BYTES.start + self.dice.place(DOCUMENT_BYTES.len() / 2),
             _ => self.dice.place(64),
         };
+        value_of(operation, number, padding)
+    }
+
+    fn put(&mut self, history: &History, key: Bytes, number: usize) -> PutRequest {
         PutRequest {
+            value: self.value(history, &key, number),
             key,
-            value: value_of(operation, number, padding),
             lease: LeaseId(0),
             prev_kv: self.dice.below(3) == 0,
             ..PutRequest::default()
@@ -229,8 +261,8 @@ impl Workload {
         range
     }
 
-    /// Returns a transaction that writes in at least one branch. No key is written twice in one branch.
-    fn txn(&mut self, history: &History, number: u32) -> TxnRequest {
+    /// Returns a transaction that writes in at least one branch. No key is put twice in one branch.
+    fn txn(&mut self, history: &History) -> TxnRequest {
         let mut txn = TxnRequest {
             compare: self.compares(history),
             ..TxnRequest::default()
@@ -244,21 +276,45 @@ impl Workload {
                     txn.success.push(RequestOp::Range(self.read()));
                 }
                 let put_number = usize::try_from(put).expect("few");
-                let key = key(first + put);
-                txn.success
-                    .push(RequestOp::Put(self.put(key, number, put_number)));
+                let request = self.put(history, key(first + put), put_number);
+                self.add_put(&mut txn, request, put == 0);
             }
         }
         if self.dice.below(2) == 0 {
             txn.failure.push(RequestOp::Range(self.read()));
         } else if self.dice.below(4) == 0 {
             let key = self.key();
-            txn.failure.push(RequestOp::Put(self.put(key, number, 9)));
+            txn.failure.push(RequestOp::Put(self.put(history, key, 9)));
         }
         if self.dice.below(3) == 0 {
             txn.success.push(RequestOp::Range(self.read()));
         }
         txn
+    }
+
+    /// Adds a put to the first branch. Some follow a deletion of their key, and some keep the key's value.
+    fn add_put(&mut self, txn: &mut TxnRequest, mut put: PutRequest, is_first: bool) {
+        let range = KeyRange {
+            key: put.key.clone(),
+            range_end: Bytes::new(),
+        };
+        match self.dice.below(16) {
+            0 => txn.success.push(RequestOp::DeleteRange(DeleteRangeRequest {
+                range,
+                prev_kv: false,
+            })),
+            // The first value names the request.
+            1 | 2 if !is_first => {
+                (put.value, put.ignore_value) = (Bytes::new(), true);
+                txn.compare.push(Compare {
+                    range,
+                    result: CompareResult::Greater,
+                    target: CompareTarget::Version(0),
+                });
+            }
+            _ => {}
+        }
+        txn.success.push(RequestOp::Put(put));
     }
 
     fn read_txn(&mut self, history: &History) -> TxnRequest {

@@ -20,4 +20,9 @@ impl Prng {
     pub fn next_u64(&mut self) -> u64 {
         self.0.u64(..)
     }
+
+    /// Fills `bytes` with random bytes.
+    pub fn fill(&mut self, bytes: &mut [u8]) {
+        self.0.fill(bytes);
+    }
 }

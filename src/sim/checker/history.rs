@@ -1,13 +1,16 @@
 //! The clients' view: every request, every response, and the committed changes in between.
 //!
-//! Every value is unique and names its request, so each committed revision tells which request made it. A revision is
+//! The first value of a revision is unique and names its request, so each revision tells which request made it. It is
 //! checked when it is first seen committed: it must be exactly what its request does right after the revision before. A
 //! response is checked against the model at the revision that it names, and against real time: it must lie at or above
 //! every response that preceded the request. That is linearizability, decided response by response, because revisions
 //! are the order.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use kontiki_engine::base::LeaseId;
+use kontiki_engine::base::prng::Prng;
 use kontiki_engine::keyspace::events::Event;
 use kontiki_engine::keyspace::request::{KeyspaceError, RequestOp, ResponseOp, TxnResponse};
 use kontiki_engine::shard::event::{
@@ -75,12 +78,31 @@ pub enum Outcome {
     Unknown,
 }
 
-/// Returns the value that a request's n-th put writes.
+/// Returns the value that a request's n-th put writes. Its padding is random, so it is logged whole.
 #[must_use]
 pub fn value_of(operation: u32, put: usize, padding: usize) -> Bytes {
     let mut value = format!("{operation}.{put};").into_bytes();
-    value.resize(value.len() + padding, b'x');
+    let start = value.len();
+    value.resize(start + padding, 0);
+    Prng::from_seed(u64::from(operation) << 8 | put as u64).fill(&mut value[start..]);
     Bytes::from(value)
+}
+
+/// Returns such a value that keeps the padding of `earlier`, except for a range that `inserted` random bytes replace.
+/// `removed` is clipped to the padding.
+#[must_use]
+pub fn edit_of(
+    (operation, put): (u32, usize),
+    earlier: &[u8],
+    removed: Range<usize>,
+    inserted: usize,
+) -> Bytes {
+    let fresh = value_of(operation, put, inserted);
+    let (name, inserted) = fresh.split_at(fresh.len() - inserted);
+    let name_end = earlier.iter().position(|&byte| byte == b';');
+    let padding = &earlier[name_end.map_or(0, |end| end + 1)..];
+    let [from, to] = [removed.start, removed.end].map(|at| at.min(padding.len()));
+    Bytes::from([name, &padding[..from], inserted, &padding[to..]].concat())
 }
 
 /// Returns the request that wrote a value.

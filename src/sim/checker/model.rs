@@ -243,18 +243,20 @@ impl Run<'_> {
     fn put(&mut self, request: &PutRequest) -> PutResponse {
         let before = self.key(&request.key);
         let main = self.base + 1;
+        let kept = before.as_ref().filter(|_| request.ignore_value);
+        let value = kept.map_or(&request.value, |kv| &kv.value).clone();
         let kv = KeyValue {
             key: request.key.clone(),
             create_revision: before.as_ref().map_or(main, |kv| kv.create_revision),
             mod_revision: main,
             version: before.as_ref().map_or(1, |kv| kv.version + 1),
-            value: request.value.clone(),
+            value: value.clone(),
             lease: request.lease,
         };
         self.written.insert(request.key.clone(), Some(kv));
         self.changes.push(Change {
             key: request.key.clone(),
-            value: Some(request.value.clone()),
+            value: Some(value),
             lease: request.lease,
         });
         PutResponse {
