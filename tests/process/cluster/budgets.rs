@@ -1,6 +1,7 @@
 //! Memory budgets that end before the quota, or differ between members.
 
 use kontiki_harness::client::block_on;
+use kontiki_harness::values::random_value;
 
 use crate::cluster::group::{Group, eventually, put, wait_for, wait_for_text};
 
@@ -26,7 +27,7 @@ fn start(name: &str, budgets_mib: &[usize], flags: &[&str]) -> Group {
 
 /// Adds a version at the first member. Returns false for NOSPACE.
 fn grow(group: &Group) -> bool {
-    let value = "v".repeat((1 << 20) / PUTS_PER_MIB);
+    let value = random_value((1 << 20) / PUTS_PER_MIB);
     wait_for(
         || match block_on(async { put(&group.client(0).await, "k", &value).await }) {
             Ok(_) => Ok(true),

@@ -10,6 +10,7 @@ use std::os::unix::fs::FileExt;
 use kontiki_harness::client::block_on;
 use kontiki_harness::messages::*;
 use kontiki_harness::sandbox::refuse_argument;
+use kontiki_harness::values::random_value;
 use kontiki_node::config::meminfo_bytes;
 
 use super::group::{Group, eventually, get, program, put, wait_for, wait_for_text};
@@ -211,8 +212,7 @@ fn budget_ignored_a_resized_container() {
     let explicit = start(&launcher, &["--memory-budget-bytes=300000000"]);
     let group = start(&launcher, &[]);
     let small = group.metric(0, BUDGET);
-    let value = "v".repeat(MIB);
-    let write = || block_on(async { put(&group.client(0).await, "key", &value).await });
+    let write = || block_on(async { put(&group.client(0).await, "key", &random_value(MIB)).await });
     let check_full = |error: String| assert!(error.contains("space exceeded"), "{error}");
     let error = (0..100).find_map(|_| write().err()).expect("a full member");
     check_full(error.to_string());

@@ -5,6 +5,7 @@ use std::process::Command;
 use kontiki_datadir::directory::files_in;
 use kontiki_engine::base::limits::{MIB, SEGMENT_SIZE_BYTES};
 use kontiki_harness::client::block_on;
+use kontiki_harness::values::random_value;
 use kontiki_node::config::meminfo_bytes;
 
 use crate::cluster::group::{Group, get, put};
@@ -46,11 +47,12 @@ fn the_log_stays_short() {
             .sum()
     };
     group.start_missing();
-    let (value, mut revision) = ("v".repeat(MIB as usize), 0);
+    let (mut value, mut revision) = (String::new(), 0);
     block_on(async {
         let client = group.client(0).await;
         for _ in 0..14 {
             for _ in 0..10 {
+                value = random_value(MIB as usize);
                 revision = put(&client, "key", &value).await.expect("a put");
             }
             group

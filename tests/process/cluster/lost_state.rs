@@ -7,6 +7,7 @@ use std::process::Command;
 
 use kontiki_harness::client::block_on;
 use kontiki_harness::server::Server;
+use kontiki_harness::values::random_value;
 
 use crate::cluster::group::{Group, TIME_MAX, eventually, program, put, wait_for, wait_for_text};
 
@@ -460,9 +461,11 @@ fn deleted_follower_outlasts_its_segment() {
     group.ctl(follower, "put k kept").expect("a put");
     eventually(|| fs::remove_dir_all(&group.options[follower].data_dir).is_ok());
     block_on(async {
-        let (client, value) = (group.client(leader).await, "v".repeat(1 << 20));
+        let client = group.client(leader).await;
         for _ in 0..66 {
-            put(&client, "large", &value).await.expect("a put");
+            put(&client, "large", &random_value(1 << 20))
+                .await
+                .expect("a put");
         }
     });
     wait_for_text(&group.options[follower].log, "has not completed a write");

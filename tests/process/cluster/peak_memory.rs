@@ -7,6 +7,7 @@ use std::cell::Cell;
 use kontiki_harness::client::{CallStream, Client, block_on};
 use kontiki_harness::messages::watch_request::RequestUnion;
 use kontiki_harness::messages::*;
+use kontiki_harness::values::random_value;
 
 use super::group::{Group, eventually, get, put, wait_for_text};
 use super::readers::memory;
@@ -82,9 +83,10 @@ fn peak_mib(group: &Group, member: usize) -> usize {
 
 /// Adds more than a segment to the log, and next to nothing to the state.
 async fn grow_log(client: &Client) {
-    let value = "v".repeat(MIB);
     for _ in 0..66 {
-        let revision = put(client, "other", &value).await.expect("a put");
+        let revision = put(client, "other", &random_value(MIB))
+            .await
+            .expect("a put");
         let compaction = CompactionRequest {
             revision,
             physical: true,

@@ -14,6 +14,7 @@ use kontiki_engine::wal::{
 };
 use kontiki_harness::client::block_on;
 use kontiki_harness::server::Server;
+use kontiki_harness::values::random_value;
 use kontiki_replica::driver::scrub;
 use kontiki_runtime::io::executor;
 
@@ -58,7 +59,7 @@ impl Bed {
         block_on(async {
             let client = self.group.client(0).await;
             for key in keys {
-                put(&client, &key.to_string(), &"v".repeat(size))
+                put(&client, &key.to_string(), &random_value(size))
                     .await
                     .expect("a put");
             }

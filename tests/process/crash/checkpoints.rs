@@ -8,6 +8,7 @@ use std::time::Duration;
 use kontiki_harness::client::{Client, block_on};
 use kontiki_harness::messages::{COMPACT, CompactionRequest, CompactionResponse};
 use kontiki_harness::server::{Server, ServerOptions};
+use kontiki_harness::values::seeded_value;
 
 use crate::cluster::group::eventually;
 use crate::crash::{Scratch, program, put, read};
@@ -64,7 +65,7 @@ async fn churn(options: &ServerOptions) -> u64 {
     let mut highest = 0;
     for number in 0..PUTS {
         let key = (number % KEYS).to_be_bytes();
-        let value = vec![number as u8; VALUE_BYTES];
+        let value = seeded_value(number.into(), VALUE_BYTES).into_bytes();
         let revision = put(&client, &key, value).await.expect("a put");
         if number % 16 == 15 {
             let request = CompactionRequest {
@@ -86,8 +87,7 @@ async fn check(options: &ServerOptions) {
         let found = read(&client, &key, 0).await.expect("an answer").kvs;
         assert_eq!(found.len(), 1);
         assert_eq!(found[0].mod_revision, i64::from(number) + 2);
-        assert!(found[0].value.iter().all(|byte| *byte == number as u8));
-        assert_eq!(found[0].value.len(), VALUE_BYTES);
+        assert!(found[0].value == seeded_value(number.into(), VALUE_BYTES));
     }
 }
 

@@ -11,6 +11,7 @@ use kontiki_harness::messages::{
     DELETE_RANGE, DeleteRangeRequest, DeleteRangeResponse,
 };
 use kontiki_harness::server::{Server, ServerOptions};
+use kontiki_harness::values::seeded_value;
 
 use crate::crash::small_disk::SmallDisk;
 use crate::crash::{Scratch, program, put, read, report};
@@ -213,7 +214,7 @@ async fn put_hot_keys(client: &Client) {
     let mut refusals = 0;
     for number in 0..HOT_PUTS {
         let key = [(number % HOT_KEYS) as u8];
-        let value = vec![number as u8; HOT_VALUE_BYTES];
+        let value = seeded_value(number as u64, HOT_VALUE_BYTES).into_bytes();
         let start = Instant::now();
         while let Err(error) = put(client, &key, value.clone()).await {
             check_no_space(&error);
@@ -236,7 +237,7 @@ async fn check_hot_keys(client: &Client) {
     for number in HOT_PUTS - HOT_KEYS..HOT_PUTS {
         let key = [(number % HOT_KEYS) as u8];
         let found = read(client, &key, 0).await.expect("an answer").kvs;
-        assert_eq!(found[0].value[..], vec![number as u8; HOT_VALUE_BYTES]);
+        assert!(found[0].value == seeded_value(number as u64, HOT_VALUE_BYTES));
     }
 }
 

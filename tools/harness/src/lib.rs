@@ -27,3 +27,4 @@ pub mod messages;
 pub mod sandbox;
 pub mod segments;
 pub mod server;
+pub mod values;

@@ -10,7 +10,7 @@ use kontiki_engine::shard::event::{
 };
 
 use crate::cluster::{Cluster, assert_renewed, renewal};
-use crate::driver::{Disk, Driver, everything, put};
+use crate::driver::{Disk, Driver, everything, put, random_value};
 use crate::group::settings_of;
 use crate::resumption::suspend_and_resume;
 
@@ -45,7 +45,7 @@ fn move_leader(cluster: &mut Cluster, to: MemberId) {
 }
 
 fn grow(cluster: &mut Cluster) -> Result<(), Refusal> {
-    let request = put("k", vec![b'v'; VALUE_BYTES as usize]);
+    let request = put("k", random_value(VALUE_BYTES as usize));
     cluster.call(FIRST, request).0.map(drop)
 }
 

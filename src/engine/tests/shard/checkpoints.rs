@@ -13,7 +13,7 @@ use kontiki_engine::shard::event::{
     Response, WriteRequest,
 };
 
-use super::driver::{Disk, Driver, SEGMENT_SIZE_BYTES, put, settings};
+use super::driver::{Disk, Driver, SEGMENT_SIZE_BYTES, put, random_value, settings};
 
 /// Entries between two checkpoints, and the size of the values here.
 const PAYLOAD_BYTES: u64 = 200_000;
@@ -32,7 +32,7 @@ fn small() -> Settings {
 }
 
 fn write(driver: &mut Driver, key: &str, value_bytes: usize) {
-    let (_, answer) = driver.call(put(key, vec![b'v'; value_bytes]));
+    let (_, answer) = driver.call(put(key, random_value(value_bytes)));
     assert!(matches!(answer, Ok(Response::Put(_))));
 }
 

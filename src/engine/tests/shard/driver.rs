@@ -1,11 +1,13 @@
 //! A driver of one shard with its log in memory: performs effects when told to, crashes when told to.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_engine::base::limits::{SLICE_STEPS_MAX, WRITE_KEYS_DEFAULT};
 use kontiki_engine::base::planted::Planted;
+use kontiki_engine::base::prng::Prng;
 use kontiki_engine::base::{
     ClusterId, FeatureLevel, Incarnation, Index, Instant, MemberId, ShardId,
 };
@@ -576,6 +578,14 @@ pub(crate) fn forwarded(request: Request) -> WriteRequest {
         panic!("not forwarded: {request:?}");
     };
     write
+}
+
+/// Returns random bytes, which are never logged as a difference. Each test gets the same sequence in every run.
+pub(crate) fn random_value(size: usize) -> Vec<u8> {
+    thread_local!(static RANDOM: RefCell<Prng> = RefCell::new(Prng::from_seed(1)));
+    let mut value = vec![0; size];
+    RANDOM.with_borrow_mut(|random| random.fill(&mut value));
+    value
 }
 
 pub(crate) fn put(key: &str, value: impl Into<Bytes>) -> Request {

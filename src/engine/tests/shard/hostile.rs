@@ -9,7 +9,7 @@ use kontiki_engine::frame::Records;
 use kontiki_engine::raft::{Body, Message};
 use kontiki_engine::shard::event::{Event, PeerMessage};
 
-use crate::driver::put;
+use crate::driver::{put, random_value};
 use crate::group::Group;
 
 /// Messages with entries that the members of a group were sent.
@@ -52,7 +52,7 @@ fn more_than_there_is_room_for() {
     let mut overheard = Overheard::default();
     let mut size = 0;
     while size < SHARD_STAGED_BYTES_MAX as usize + (1 << 20) {
-        group.ask(leader, put("k", vec![b'v'; 50_000]));
+        group.ask(leader, put("k", random_value(50_000)));
         group.settle_and_see(|to, message| overheard.see(to, other, message));
         size += 50_000;
     }

@@ -15,7 +15,7 @@ use kontiki_engine::shard::event::{
     WriteRequest,
 };
 
-use crate::driver::{Driver, SEGMENT_SIZE_BYTES, everything, put};
+use crate::driver::{Driver, SEGMENT_SIZE_BYTES, everything, put, random_value};
 use crate::group::Group;
 
 pub(crate) const LIMITS: CheckpointLimits = CheckpointLimits {
@@ -57,7 +57,7 @@ fn far_behind_with(limits: CheckpointLimits) -> (Group, MemberId) {
 pub(crate) fn write(group: &mut Group, count: u64) {
     let leader = group.leader();
     for number in 0..count {
-        let value = vec![b'v'; VALUE_BYTES];
+        let value = random_value(VALUE_BYTES);
         let answer = group.call(leader, put(&format!("k{number:03}"), value));
         assert!(matches!(answer, Ok(Response::Put(_))), "{answer:?}");
     }
@@ -468,7 +468,7 @@ fn a_race_is_not_lost_for_ever() {
     while !abandoned(group.member(leader)) {
         tick(&mut group);
         for number in 0..5 {
-            let value = vec![b'w'; VALUE_BYTES];
+            let value = random_value(VALUE_BYTES);
             group.ask(leader, put(&format!("k{number:03}"), value));
         }
         written += 5;
@@ -480,7 +480,7 @@ fn a_race_is_not_lost_for_ever() {
     group.member(leader).answers.clear();
     let asked = LIMITS.log_bytes_max / VALUE_BYTES as u64;
     for number in 0..asked {
-        let value = vec![b'w'; VALUE_BYTES];
+        let value = random_value(VALUE_BYTES);
         group.ask(leader, put(&format!("k{:03}", number % KEYS), value));
         settle_by_hand(&mut group, late, &mut lose_blocks, &mut || true);
     }
@@ -509,10 +509,9 @@ fn a_checkpoint_that_is_never_new_is_sent() {
         let driver = group.member(leader);
         if driver.shard.status().raft_index == driver.shard.raft().last_index().0 {
             let revision = driver.shard.keyspace().committed_revision();
-            let value = vec![b'v'; VALUE_BYTES];
-            let write = put(&format!("k{:03}", step % KEYS), value);
+            let write = |_| put(&format!("k{:03}", step % KEYS), random_value(VALUE_BYTES));
             let physical = false;
-            let mut requests = vec![write; 4];
+            let mut requests = Vec::from_iter((0..4).map(write));
             requests.push(Request::from(WriteRequest::Compact { revision, physical }));
             driver.ask(requests);
         }

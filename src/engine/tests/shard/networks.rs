@@ -12,7 +12,7 @@ use kontiki_engine::shard::event::{
 };
 
 use crate::cluster::{Cluster, adapted, assert_renewed, get, renewal};
-use crate::driver::{everything, put};
+use crate::driver::{everything, put, random_value};
 use crate::failover::has_entries;
 use crate::members::add;
 
@@ -423,7 +423,7 @@ fn stalls_on_all_links_depose_one_leader() {
     });
     for _ in 0..16 {
         for id in ids(&cluster) {
-            cluster.group.ask(id, put("k", vec![0; 3_000]));
+            cluster.group.ask(id, put("k", random_value(3_000)));
             for peer in ids(&cluster) {
                 cluster.group.member(id).hand_in(Event::PeerStalled(peer));
             }

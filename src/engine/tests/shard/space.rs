@@ -9,7 +9,7 @@ use kontiki_engine::shard::event::{
     Alarm, AlarmKind, AlarmRequest, Event, Notice, Refusal, Response, WriteRequest,
 };
 
-use crate::driver::{Disk, Driver, everything, put, settings};
+use crate::driver::{Disk, Driver, everything, put, random_value, settings};
 use crate::group::Group;
 
 /// Size of the values: a dozen fills a segment.
@@ -48,7 +48,7 @@ fn log_of_little_data_fills_the_disk_for_good() {
     driver.space = false;
     for number in 0..200 {
         let key = format!("{}", number % 5);
-        let value = vec![b'v'; VALUE_BYTES];
+        let value = random_value(VALUE_BYTES);
         let (_, answer) = driver.call(put(&key, value));
         assert!(
             matches!(answer, Ok(Response::Put(_))),
@@ -122,7 +122,7 @@ fn full_leader_hands_over() {
     group.member(old).space = false;
     group.member(old).checkpoint_space = false;
     let refused = (0..100).any(|number| {
-        let value = vec![b'v'; VALUE_BYTES];
+        let value = random_value(VALUE_BYTES);
         let answer = group.call(old, put(&format!("{number}"), value));
         matches!(answer, Err(Refusal::NoSpace))
     });
@@ -132,7 +132,7 @@ fn full_leader_hands_over() {
     let new = group.leader();
     assert_ne!(new, old);
     for number in 0..30 {
-        let value = vec![b'w'; VALUE_BYTES];
+        let value = random_value(VALUE_BYTES);
         let answer = group.call(new, put(&format!("{number}"), value));
         answer.expect("written without it");
     }

@@ -27,7 +27,7 @@ func TestFullFollowerAcrossElections(t *testing.T) {
 	c := startAboveBudget(t, network.Relay(t))
 	c.members[follower].Kill(t)
 	member.Await(t, func() error {
-		if _, err := c.clients[leader].Put(c.ctx, "probe", largeValue); !errors.Is(err, rpctypes.ErrNoSpace) {
+		if _, err := c.clients[leader].Put(c.ctx, "probe", largeValue()); !errors.Is(err, rpctypes.ErrNoSpace) {
 			return fmt.Errorf("a put returns %v", err)
 		}
 		return nil

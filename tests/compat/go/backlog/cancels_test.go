@@ -11,7 +11,6 @@ import (
 	"fmt"
 	"net"
 	"net/http"
-	"strings"
 	"testing"
 	"time"
 
@@ -28,7 +27,7 @@ const (
 	patience = 500 * time.Millisecond
 )
 
-var largeValue = strings.Repeat("v", 200_000)
+func largeValue() string { return member.RandomValue(200_000) }
 
 // Goal: a large put that its client has given up is dropped, or is applied before a later deletion.
 func TestAbandonedWrites(t *testing.T) {
@@ -78,7 +77,7 @@ func TestHalfClosedWrites(t *testing.T) {
 			return err
 		}
 		context.AfterFunc(c.ctx, func() { _ = connection.Close() })
-		body := member.Must(json.Marshal(map[string][]byte{"key": fmt.Append(nil, dataPrefix, number), "value": []byte(largeValue)}))
+		body := member.Must(json.Marshal(map[string][]byte{"key": fmt.Append(nil, dataPrefix, number), "value": []byte(largeValue())}))
 		request := member.Must(http.NewRequest(http.MethodPost, m.URL()+"/v3/kv/put", bytes.NewReader(body)))
 		if err := errors.Join(request.Write(connection), connection.(*net.TCPConn).CloseWrite()); err != nil {
 			return err
@@ -119,7 +118,7 @@ func startWithoutCommits(t *testing.T) (c cluster, resume func()) {
 
 func putLarge(ctx context.Context, client *clientv3.Client, prefix string) (failures []error) {
 	return together(writerCount, func(number int) error {
-		_, err := client.Put(ctx, fmt.Sprint(prefix, number), largeValue)
+		_, err := client.Put(ctx, fmt.Sprint(prefix, number), largeValue())
 		return err
 	})()
 }

@@ -6,7 +6,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -98,9 +97,9 @@ func TestRenewalsAfterHandOvers(t *testing.T) {
 
 // keepWriting keeps puts in flight at a member. They may fail.
 func (c cluster) keepWriting(at, count, size int) (stop func()) {
-	client, value := c.connect(at), strings.Repeat("v", size)
+	client := c.connect(at)
 	return c.repeat(count, func(ctx context.Context, number int) {
-		_, _ = client.Put(ctx, fmt.Sprint("load/", number), value)
+		_, _ = client.Put(ctx, fmt.Sprint("load/", number), member.RandomValue(size))
 		time.Sleep(10 * time.Millisecond)
 	})
 }

@@ -135,7 +135,7 @@ func fill(c cluster, position string) *ledger {
 }
 
 func (l *ledger) putData(number int) (revision int64, err error) {
-	return l.put(fmt.Sprint(dataPrefix, number%keyCount), strings.Repeat(fmt.Sprintf("%10d", number), valueSize/10))
+	return l.put(fmt.Sprint(dataPrefix, number%keyCount), member.RandomValue(valueSize))
 }
 
 func (l *ledger) put(key, value string) (revision int64, err error) {

@@ -9,7 +9,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -201,7 +200,7 @@ func outlastFreeze(t *testing.T, m *member.Member, path string) {
 		// They time out, or wait for the thaw.
 		writes.Go(func() { _ = l.batch(0, 1) })
 		// The member's heap has to grow, which needs the lock of its address space.
-		writes.Go(func() { _, _ = l.Put(l.soon(), "large", strings.Repeat("v", 200<<10)) })
+		writes.Go(func() { _, _ = l.Put(l.soon(), "large", member.RandomValue(200<<10)) })
 		begun := time.Now()
 		l.check(l.Get(l.soon(), "k/000000001"))
 		for _, route := range []string{"/health", "/livez", "/metrics"} {

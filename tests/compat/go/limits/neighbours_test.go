@@ -5,7 +5,6 @@ package limits
 import (
 	"net"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -43,8 +42,8 @@ func TestWatcherThatDoesNotRead(t *testing.T) {
 	stream := member.Must(pb.NewWatchClient(watcher.ActiveConnection()).Watch(watcher.ctx))
 	member.Must(0, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte("k")}}}))
 	next := member.Must(stream.Recv()).Header.Revision + 1
-	value, last := strings.Repeat("v", 2048), int64(0)
-	p99s(t, 10*time.Minute, connect(t, members[0]), connect(t, members[1]), func(l load) { last = member.Must(l.Put(l.ctx, "k", value)).Header.Revision })
+	last := int64(0)
+	p99s(t, 10*time.Minute, connect(t, members[0]), connect(t, members[1]), func(l load) { last = member.Must(l.Put(l.ctx, "k", member.RandomValue(2048))).Header.Revision })
 	t.Logf("resident: %d MiB without the watcher, %d MiB with it", residentMiB(members[0]), residentMiB(members[1]))
 	for next <= last {
 		for _, event := range member.Must(stream.Recv()).Events {

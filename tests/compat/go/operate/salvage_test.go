@@ -34,7 +34,7 @@ func outgrown(t *testing.T) (*member.Member, clientv3.LeaseID) {
 	member.Must(client.UserAdd(ctx, "root", "secret"))
 	member.Must(client.UserGrantRole(ctx, "root", "root"))
 	for range 70 {
-		member.Must(client.Put(ctx, "large", strings.Repeat("v", 1<<20)))
+		member.Must(client.Put(ctx, "large", member.RandomValue(1<<20)))
 	}
 	lease := member.Must(client.Grant(ctx, 600)).ID
 	member.Must(client.Put(ctx, "large", "", clientv3.WithLease(lease)))

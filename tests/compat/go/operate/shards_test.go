@@ -396,7 +396,7 @@ func TestShardsDoNotWarnOfLag(t *testing.T) {
 	// More than the sockets of the paused member hold.
 	other, _ := connect(t, members[1])
 	for range 10 {
-		member.Await(t, func() error { return errorOf(other.Put(ctx, "a/large", strings.Repeat("v", 1e6))) })
+		member.Await(t, func() error { return errorOf(other.Put(ctx, "a/large", member.RandomValue(1e6))) })
 	}
 	watch("a/k", member.Must(other.Get(ctx, "a/k")).Header.Revision+1)
 	lagging.Signal(syscall.SIGCONT)

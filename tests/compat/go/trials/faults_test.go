@@ -6,7 +6,6 @@ import (
 	"context"
 	"fmt"
 	"net/http"
-	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -164,12 +163,12 @@ func narrow(l links, megabits int, writer role, length time.Duration) fault {
 func largePuts(target role, size int, length time.Duration) fault {
 	const count, interval = 3, 4 * second
 	return fault{text: fmt.Sprintf("puts of %d kB at %v", size/1000, target), length: length, isLoad: true, play: func(s *side, r roles) {
-		client, value := s.connect(s.members[r[target]]), strings.Repeat("v", size)
+		client := s.connect(s.members[r[target]])
 		puts := pace{name: fmt.Sprint("large put at m", r[target]), deadline: patientDeadline}
 		for left := length; left > 0; left -= interval {
 			for range count {
 				s.startCall(puts, func(ctx context.Context) error {
-					_, err := client.Put(ctx, "large", value)
+					_, err := client.Put(ctx, "large", member.RandomValue(size))
 					return err
 				})
 			}
