@@ -3,7 +3,8 @@
 //! Each write is checked when it begins, because a crash may keep it from then on. A member of the previous release runs the
 //! present engine with a lower level.
 
-use kontiki_engine::base::FeatureLevel;
+use kontiki_engine::base::{Feature, FeatureLevel};
+use kontiki_engine::shard::Shard;
 use kontiki_engine::shard::event::{CheckpointEffect, Event, LogEffect};
 use kontiki_engine::shard::replay::Replayed;
 
@@ -28,8 +29,7 @@ impl Cluster {
             return Ok(true);
         }
         // A leader may not have noticed a rollback yet, and it does not wait for a removed member.
-        let knows_removal =
-            |shard: &kontiki_engine::shard::Shard| shard.cluster().is_removed_at_head(id);
+        let knows_removal = |shard: &Shard| shard.cluster().is_removed_at_head(id);
         let is_removed = self.group.is_removed(id) || self.shard(number).is_some_and(knows_removal);
         if !member.was_downgraded && !is_removed {
             return Err(broken(
@@ -62,6 +62,9 @@ impl Cluster {
         let (LogEffect::Commit(_), Some(shard)) = (effect, self.shard(number)) else {
             return Ok(());
         };
+        if shard.keyspace().tally().differences > 0 {
+            self.check_stored(number, "a difference", Feature::Differences.level())?;
+        }
         self.check_stored(number, "a log", shard.cluster().feature_level_at_head())
     }
 

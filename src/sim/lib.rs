@@ -18,6 +18,8 @@ mod cluster;
 pub mod conditions;
 mod cuts;
 pub mod dice;
+#[cfg(test)]
+mod differences;
 pub mod disk;
 mod ending;
 mod estranged;

@@ -170,6 +170,10 @@ pub(super) struct Watched {
     pub(super) changed_at: Index,
     /// Commit index of consensus; the state may lag behind it.
     pub(super) agreed: Index,
+    /// Size of the later entries, as the limits count it.
+    pub(super) uncommitted_bytes: u64,
+    /// Number of differences that it has applied.
+    pub(super) differences: u64,
     pub(super) leads: bool,
     /// Time of its last election or resumption.
     pub(super) leads_since: Moment,
@@ -615,13 +619,8 @@ impl Member {
         let keyspace = shard.keyspace();
         let applied = keyspace.applied_index();
         let watched = Watched {
-            applied: Index(0),
             applied_digest: keyspace.digest(applied).map_or(0, |digest| digest.0),
-            committed: Index(0),
-            changed_at: Index(0),
-            agreed: Index(0),
-            leads: false,
-            leads_since: Moment::default(),
+            ..Watched::default()
         };
         self.process = Some(Process {
             setup: self.setup,

@@ -1,7 +1,7 @@
 //! Observation of a member after each event: its term as leader, its log, its committed state.
 
 use kontiki_engine::base::Index;
-use kontiki_engine::keyspace::events::EventReader;
+use kontiki_engine::keyspace::events::{Event, EventReader};
 use kontiki_engine::keyspace::revision::Revision;
 use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::raft::Role;
@@ -68,6 +68,12 @@ impl Cluster {
             self.replicas
                 .counts(life, raft.term(), agreed, written_in)?;
         }
+        let differences = keyspace.tally().differences;
+        if leads && seen.leads {
+            self.statistics.differences += differences - seen.differences;
+        }
+        seen.differences = differences;
+        seen.uncommitted_bytes = raft.uncommitted_bytes();
         seen.agreed = agreed;
         seen.leads = leads;
         let committed = keyspace.committed_index();
@@ -148,6 +154,10 @@ impl Cluster {
                 .events;
         }
         if !events.is_empty() {
+            // A follower knows only the mean size of the entries in a message.
+            if leads && raft.log().term_at(watched.committed.next()) == Some(raft.term()) {
+                check_counted_size(number, watched, committed, &events)?;
+            }
             self.leases.committed(self.now, &events);
             self.history.committed(&events)?;
         }
@@ -172,6 +182,27 @@ impl Cluster {
         }
         Ok(())
     }
+}
+
+/// Checks that newly committed entries had counted against the limit of uncommitted bytes with their whole values.
+fn check_counted_size(
+    number: usize,
+    before: &Watched,
+    committed: Index,
+    events: &[Event],
+) -> Verdict {
+    let were_all_counted = before.agreed == before.committed && committed <= before.applied;
+    let bytes: u64 = events.iter().map(|event| event.kv.value.len() as u64).sum();
+    if were_all_counted && bytes > before.uncommitted_bytes {
+        return Err(broken(
+            Promise::WithinLimit,
+            format_args!(
+                "member {number} commits {bytes} bytes of values, and has counted {} uncommitted bytes",
+                before.uncommitted_bytes
+            ),
+        ));
+    }
+    Ok(())
 }
 
 fn voters(members: &[Member]) -> usize {

@@ -62,6 +62,8 @@ statistics! {
     refused,
     /// Requests whose outcome the client does not know.
     unknown,
+    /// Puts that a leader logged as differences.
+    differences,
     /// Members that died.
     crashes,
     /// Members that started.

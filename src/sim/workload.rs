@@ -7,6 +7,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use kontiki_engine::base::limits::DIFFERENCE_VALUE_BYTES_MIN;
 use kontiki_engine::base::{LeaseId, ShardId};
 use kontiki_engine::keyspace::request::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyRange, PutRequest, RangeRequest,
@@ -25,7 +26,8 @@ pub(super) const LEASES_USED: usize = 4;
 /// Fewest revisions that a compaction keeps.
 const COMPACTION_KEEPS: i64 = 5;
 /// Sizes of the values that clients keep editing. The smallest are too small for a difference.
-const DOCUMENT_BYTES: Range<usize> = 180..900;
+const DOCUMENT_BYTES: Range<usize> =
+    DIFFERENCE_VALUE_BYTES_MIN * 7 / 8..DIFFERENCE_VALUE_BYTES_MIN * 2;
 
 #[derive(Clone, Copy)]
 enum Kind {

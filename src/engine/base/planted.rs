@@ -50,6 +50,10 @@ pub enum Defect {
     LeaseNotRenewed,
     /// The log stores a new feature level before the identity allows it.
     StoredBeforeIdentity,
+    /// A leader logs the difference from a value that the same transaction has deleted.
+    DeletedValueAsBase,
+    /// The limit of uncommitted bytes counts differences, and not their values.
+    StoredSizeCounted,
     /// An entry of an older term is committed by counting.
     OlderTermCommitted,
     /// An entry is committed when the leader alone has it.
@@ -179,6 +183,8 @@ impl Defect {
         Defect::CompactedChangesSkipped,
         Defect::LeaseNotRenewed,
         Defect::StoredBeforeIdentity,
+        Defect::DeletedValueAsBase,
+        Defect::StoredSizeCounted,
         Defect::OlderTermCommitted,
         Defect::CommittedByOne,
         Defect::VoteBeforeSync,

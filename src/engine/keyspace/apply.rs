@@ -505,6 +505,7 @@ impl ApplyJob {
                 let size = record.value().len();
                 let charge = keyspace.reclaim.charge();
                 steps.take_many(REBUILD_STEPS + PUT_STEPS + Steps::of_bytes(size) + charge);
+                keyspace.tally.differences += 1;
                 keyspace.tally.saved_bytes += (size - difference.frame.len()) as u64;
                 let put = Put {
                     key: &difference.key,

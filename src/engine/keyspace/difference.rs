@@ -22,6 +22,7 @@ use crate::base::limits::{
     DIFFERENCE_ENTRY_BYTES_MAX, DIFFERENCE_ENTRY_PUTS_MAX, DIFFERENCE_VALUE_BYTES_MIN,
     WHOLE_VERSION_INTERVAL,
 };
+use crate::base::planted::Defect;
 
 /// Segments of a key that tell its kind, as in `/registry/pods/`. The empty one before a leading slash counts.
 const PREFIX_SEGMENTS: usize = 3;
@@ -114,7 +115,9 @@ impl Keyspace {
             };
             // The head is the base only until an effect of this entry changes the key.
             let earlier = earlier.of(&effects[..place], steps);
-            if earlier.put_of(key).is_some() || earlier.is_deleted(key) {
+            let is_deleted =
+                earlier.is_deleted(key) && !self.planted.has(Defect::DeletedValueAsBase);
+            if earlier.put_of(key).is_some() || is_deleted {
                 continue;
             }
             steps.take_many(DIFFERENCE_STEPS + Steps::of_bytes(value.len() + base.value().len()));

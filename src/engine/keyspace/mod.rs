@@ -115,6 +115,8 @@ pub struct Tally {
     pub value_bytes: u64,
     /// Part of `value_bytes` that differences have kept out of the log.
     pub saved_bytes: u64,
+    /// Part of `puts` that was logged as differences.
+    pub differences: u64,
     pub deletions: u64,
     pub leases_granted: u64,
     pub leases_ended: u64,

@@ -63,7 +63,7 @@ pub enum Promise {
     OwnDirectory,
     /// A member stores nothing above the feature level of its identity, and the level waits for the oldest member.
     KnownLevel,
-    /// The stored values stay within the quota and the memory budget.
+    /// The stored values stay within the quota and the memory budget, and limits count their whole size.
     WithinLimit,
     /// A write that was cancelled at the leader does not follow its client's next write.
     CancelKept,

@@ -74,11 +74,12 @@ type Count = fn(&Statistics) -> u64;
 
 /// So much must happen in a hundred seeds of at least three members and ten minutes each: fewer, and the seeds are not worth
 /// what they seem to be.
-const MINIMUMS_PER_100_SEEDS: [(&str, u64, Count); 37] = [
+const MINIMUMS_PER_100_SEEDS: [(&str, u64, Count); 38] = [
     ("runbooks", 12, |all| all.runbooks),
     ("changes of users and roles", 5_000, |all| all.auth_changes),
     ("graceful stops", 500, |all| all.stops),
     ("upgraded members", 25, |all| all.upgrades),
+    ("differences", 30_000, |all| all.differences),
     ("rollbacks", 3, |all| all.rollbacks),
     ("requests to disarm", 20, |all| all.disarms),
     ("findings of scrubs", 100, |all| all.scrub_findings),
@@ -406,12 +407,13 @@ impl Findings {
             per_second(statistics.events),
         );
         println!(
-            "operations: {} done, {} declined, {} refused, {} unknown; {} compactions",
+            "operations: {} done, {} declined, {} refused, {} unknown; {} compactions, {} differences",
             statistics.done,
             statistics.declined,
             statistics.refused,
             statistics.unknown,
             statistics.compactions,
+            statistics.differences,
         );
         println!(
             "members: {} crashes, {} starts, {} leader changes, {} truncations, {} checkpoints, {} installs ({} transfers given up), \

@@ -255,7 +255,8 @@ impl Shard {
                     StageError::Full { .. } => Refusal::TooManyRequests,
                     StageError::Encode(_) => Refusal::TooLarge,
                 })?;
-        let size_bytes = staged.size_bytes as u64 + saved_bytes;
+        let size_bytes = staged.size_bytes as u64
+            + u64::from(!self.settings.planted.has(Defect::StoredSizeCounted)) * saved_bytes;
         if self.group.has_peers {
             self.group.traffic.count_entry(self.requests.pending.now);
         }

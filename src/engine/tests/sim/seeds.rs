@@ -53,6 +53,7 @@ fn counted<const N: usize>(members: usize, counts_met: impl Fn(&Statistics) -> [
             all.fault_count() >= seconds,
             all.done > all.operations / 2,
             all.compactions > 20,
+            all.differences > seconds / 2,
             all.watch_events > 20 * seconds,
             all.watches_compacted > seconds / 60,
         ]
