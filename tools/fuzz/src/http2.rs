@@ -3,18 +3,14 @@
 //!
 //! The input is the role, the size of the pieces, and steps: frames of the peer, and calls of the program between them.
 
-use std::alloc::System;
 use std::fmt::Write;
 use std::time::Duration;
 
-use cap::Cap;
 use kontiki_http2::{
     Connection, Event, FRAME_BYTES_MAX, Field, Fields, Head, PREFACE, Rate, Reason, Settings,
 };
 
-/// Counts what a connection keeps.
-#[global_allocator]
-static HEAP: Cap<System> = Cap::new(System, usize::MAX);
+use crate::HEAP;
 
 /// Small limits, which short inputs reach.
 const SETTINGS: Settings = Settings {

@@ -5,6 +5,7 @@
 
 mod archive;
 mod configuration;
+mod difference;
 mod entry;
 mod etcd_wal;
 mod frame;
@@ -14,13 +15,20 @@ mod peer;
 mod request;
 mod segment;
 
+use std::alloc::System;
+
 use bytes::Bytes;
+use cap::Cap;
 use kontiki_engine::base::{ClusterId, Incarnation, MemberId, ShardId};
 use kontiki_engine::keyspace::effects::{ArchivedEffect, Effect};
 use kontiki_engine::wal::LogIdentity;
 
 // The included files of the archive name this module by its path in the command line's crate.
 use crate::archive::changes;
+
+/// Lets targets measure and limit their memory.
+#[global_allocator]
+static HEAP: Cap<System> = Cap::new(System, usize::MAX);
 
 /// A parser under test.
 pub struct Target {
@@ -37,8 +45,7 @@ macro_rules! targets {
     };
 }
 
-pub const TARGETS: &[Target] =
-    targets!(frame segment entry request configuration peer http2 http2_peer etcd_wal archive);
+pub const TARGETS: &[Target] = targets!(frame segment entry difference request configuration peer http2 http2_peer etcd_wal archive);
 
 /// Some effects that differ from each other and with `number`.
 fn effects(number: u64) -> Vec<Effect> {
