@@ -1,10 +1,14 @@
-//! A full disk is an answer: the segment comes as soon as there is space.
+//! A full disk is an answer: the segment comes as soon as there is space, and the identity needs none.
 
 use std::path::Path;
 use std::process::Command;
 
+use kontiki_datadir::directory::DataDirectory;
+use kontiki_datadir::identity::{self, Identity, IdentityFiles};
 use kontiki_datadir::log::WriteMode;
 use kontiki_datadir::segments::{DiskResponse, DiskSettings, DiskThread};
+use kontiki_engine::base::{ClusterId, FeatureLevel, Incarnation, MemberId};
+use kontiki_engine::shard::Prefixes;
 use kontiki_runtime::io::{executor, mailbox};
 
 const SIZE: u64 = 256 << 10;
@@ -69,4 +73,34 @@ fn room_comes_later() {
     .join();
     drop(mounted);
     outcome.expect("the test passes");
+}
+
+/// Goal: a disk without a free block still gets a new feature level in both identity files, so the log does not wait.
+#[test]
+#[ignore = "needs root; tools/test system runs it"]
+fn identity_is_raised_without_room() {
+    let root = tempfile::tempdir().expect("a directory");
+    let mounted = Mounted::new(root.path());
+    let directory = DataDirectory::open(mounted.0).expect("opened");
+    let old = Identity {
+        cluster: ClusterId(1),
+        member: MemberId(2),
+        incarnation: Incarnation(3),
+        name: "m".into(),
+        created_by: "0.4.0".into(),
+        first_members: Vec::new(),
+        prefixes: Prefixes::default(),
+        restored_from: 0,
+        has_large_values: false,
+        level: FeatureLevel::OLDEST,
+    };
+    identity::store(&directory, &old).expect("written");
+    identity::keep_copy(&directory, &old).expect("written");
+    std::fs::write(mounted.0.join("ballast"), vec![1; 1 << 20]).expect_err("the disk is full");
+    let files = IdentityFiles::new(&directory, old);
+    files.raise(FeatureLevel::NEWEST).expect("raised");
+    let raised = identity::load(&directory).expect("readable");
+    assert_eq!(raised.expect("a member").level, FeatureLevel::NEWEST);
+    let read = |name| std::fs::read(mounted.0.join(name)).expect("readable");
+    assert_eq!(read(identity::COPY), read(identity::FILE));
 }
