@@ -101,7 +101,7 @@ impl Cluster {
     fn roll_back_one(&mut self) -> bool {
         let (new, old): (Vec<_>, Vec<_>) = (self.serving().into_iter())
             .partition(|&number| self.members[number].setup.level == FeatureLevel::NEWEST);
-        if new.is_empty() || old.is_empty() || self.dice.below(4) != 0 {
+        if new.is_empty() || old.is_empty() || self.dice.below(3) != 0 {
             return false;
         }
         let number = new[self.dice.place(new.len())];

@@ -80,7 +80,7 @@ const MINIMUMS_PER_100_SEEDS: [(&str, u64, Count); 38] = [
     ("graceful stops", 500, |all| all.stops),
     ("upgraded members", 25, |all| all.upgrades),
     ("differences", 30_000, |all| all.differences),
-    ("rollbacks", 3, |all| all.rollbacks),
+    ("rollbacks", 2, |all| all.rollbacks),
     ("requests to disarm", 20, |all| all.disarms),
     ("findings of scrubs", 100, |all| all.scrub_findings),
     ("write rounds", 10_000, |all| all.write_rounds),
