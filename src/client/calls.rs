@@ -1,5 +1,6 @@
 //! Table of requests: the path of each, its response, and whether it may be sent twice.
 
+use kontiki_etcd::api::maintenance;
 use kontiki_etcd::api::pb::{Message, etcdserverpb, kontiki};
 
 pub trait Request: Message {
@@ -109,6 +110,12 @@ calls! {
     Admin Migration MigrationRequest MigrationResponse true;
     Admin Migrate MigrateRequest MigrateResponse true;
     Admin V2Tree V2TreeRequest V2TreeResponse true linearizable |_| true;
+}
+
+impl Request for maintenance::DefragmentRequest {
+    type Response = etcdserverpb::DefragmentResponse;
+    const PATH: &str = etcdserverpb::DefragmentRequest::PATH;
+    const IS_REPEATABLE: bool = false;
 }
 
 // The table cannot name a response twice.

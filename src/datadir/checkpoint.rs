@@ -8,7 +8,6 @@
 mod check;
 mod load;
 mod reserve;
-mod scratch;
 mod shared;
 
 use std::fs::File;
@@ -29,9 +28,8 @@ use rustix::fs::{Advice, fadvise};
 pub use self::check::damaged_checkpoint;
 pub use self::load::{FileError, Loaded, Unusable, checkpoints_in, load_newest};
 use self::reserve::UNFINISHED;
-pub use self::scratch::ScratchFile;
+pub use self::shared::PacedFile;
 use self::shared::lock_to_reuse;
-pub use self::shared::{PacedFile, StreamedFile, open_shared};
 use super::directory::{
     DirectoryError, is_out_of_space, may_exist, rename_durably, sync_directory,
 };

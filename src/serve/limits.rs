@@ -121,6 +121,16 @@ pub const RECIPES_MAX: usize = 65_536;
 pub const RECIPE_BYTES: u64 = 4 * KIB;
 /// Before a call that waits for a lock asks again, after the shard or the watches had no room or there was no leader.
 pub const RECIPE_PAUSE: Duration = Duration::from_millis(500);
+/// Repetitions of one leg of a hash or a snapshot, each after [`RECIPE_PAUSE`].
+pub const SCAN_LEG_RETRIES_MAX: usize = 120;
+/// Scans that one hash begins, if the shard ends them.
+pub const HASH_ATTEMPTS_MAX: usize = 3;
+/// Time for the read before a snapshot. Leaves most of the usual deadline of 5 s for the snapshot.
+pub const SNAPSHOT_CONFIRMATION_TIME_MAX: Duration = Duration::from_secs(2);
+/// Interval in which a snapshot checks whether the shard has ended it, and whether its client reads.
+pub const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Wait of a snapshot's chunk from which its client counts as stalled.
+pub const SNAPSHOT_STALL_TIME: Duration = Duration::from_millis(500);
 /// Time to live of the lease that a call without one gets.
 pub const RECIPE_LEASE_SECONDS: i64 = 60;
 /// Time between two renewals of it, while the call waits.

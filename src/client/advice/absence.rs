@@ -36,9 +36,8 @@ impl Absence {
     #[must_use]
     pub fn remedy(self) -> String {
         const HURRY: &str = "Act now: the member exits when it cannot create its next log segment.";
-        const SAVE: &str = "keep the member running, because it may hold the last copy. In its --data-dir, create \
-                            shard-N/checkpoints for each shard, owned by the member's user, and run `kontiki backup` \
-                            at this member. Then replace the member, or restore that backup";
+        const SAVE: &str = "keep the member running, because it may hold the last copy. Run `kontiki backup` at \
+                            this member. Then replace the member, or restore that backup";
         match self {
             Self::Renamed => format!("Rename the directory back, and run `explain` again. {HURRY}"),
             Self::Inaccessible => {

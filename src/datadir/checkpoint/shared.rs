@@ -1,16 +1,13 @@
-//! Checkpoints that backups are made of, while the shard takes newer ones.
+//! Checkpoints that a scrub reads, while the shard takes newer ones.
 //!
 //! The file of an old checkpoint becomes the room for the next one. A shared lock on the file keeps it from that.
 
-use std::cell::{Cell, RefCell};
 use std::fs::File;
 use std::io;
-use std::ops::RangeInclusive;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use kontiki_engine::base::Index;
-use kontiki_engine::frame::PageBuffer;
 use kontiki_etcd::backup::ReadAt;
 use rustix::fs::{FlockOperation, flock};
 
@@ -18,12 +15,7 @@ use super::load::checkpoints_in;
 use crate::bulk;
 use crate::directory::leads_to;
 
-/// Alignment of direct reads and writes.
-pub(super) const PAGE_BYTES: usize = 4_096;
-/// Sizes of the reads that bypass the page cache.
-const STREAMED_BYTES: RangeInclusive<usize> = 128 << 10..=1 << 20;
-
-/// File that is read in paced steps, as the source of a backup or a restore.
+/// File that is read in paced steps, as the source of a restore.
 pub struct PacedFile(pub File);
 
 impl ReadAt for PacedFile {
@@ -35,51 +27,11 @@ impl ReadAt for PacedFile {
     }
 }
 
-/// Like [`PacedFile`], for a file that is read once in large pieces. Those bypass the page cache: it would cost more CPU than
-/// the rest of a snapshot, and displace the pages of other programs.
-pub struct StreamedFile {
-    pub(super) file: PacedFile,
-    buffer: RefCell<PageBuffer>,
-    uses_page_cache: Cell<bool>,
-}
-
-impl StreamedFile {
-    #[must_use]
-    pub fn new(file: File) -> StreamedFile {
-        StreamedFile {
-            file: PacedFile(file),
-            buffer: RefCell::new(PageBuffer::new()),
-            uses_page_cache: Cell::new(false),
-        }
-    }
-
-    /// Lets large reads fill the page cache after all, because many small reads will follow them.
-    pub fn use_page_cache(&self) {
-        self.uses_page_cache.set(true);
-    }
-}
-
-impl ReadAt for StreamedFile {
-    fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
-        if self.uses_page_cache.get() || !STREAMED_BYTES.contains(&into.len()) {
-            return self.file.read_at(offset, into);
-        }
-        let (mut buffer, skipped) = (self.buffer.borrow_mut(), offset as usize % PAGE_BYTES);
-        let end = skipped + into.len();
-        buffer.resize(end.next_multiple_of(PAGE_BYTES), 0);
-        if bulk::read_direct(&self.file.0, &mut buffer, offset - skipped as u64)? < end {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        into.copy_from_slice(&buffer[skipped..end]);
-        Ok(())
-    }
-}
-
 /// Opens the newest checkpoint of a directory if it is that of `index`, or a later one. It stays as it is while it is open.
 ///
 /// # Errors
 /// The directory or the file cannot be read.
-pub fn open_shared(directory: &Path, index: Index) -> io::Result<Option<File>> {
+pub(super) fn open_shared(directory: &Path, index: Index) -> io::Result<Option<File>> {
     for (found, _, path) in checkpoints_in(directory).map_err(io::Error::other)? {
         if found < index {
             break;
@@ -97,7 +49,7 @@ pub fn open_shared(directory: &Path, index: Index) -> io::Result<Option<File>> {
     Ok(None)
 }
 
-/// Locks a checkpoint against [`open_shared`], for as long as the file is open. None if a backup reads it, or if it has
+/// Locks a checkpoint against [`open_shared`], for as long as the file is open. None if a scrub reads it, or if it has
 /// another name.
 pub(super) fn lock_to_reuse(path: &Path) -> Option<File> {
     let file = File::open(path).ok()?;
@@ -112,7 +64,7 @@ mod tests {
 
     use super::*;
 
-    /// Goal: a backup gets the newest checkpoint, an old one is refused, and an open or a linked one is not reused.
+    /// Goal: a reader gets the newest checkpoint, an old one is refused, and an open or a linked one is not reused.
     #[test]
     fn open_checkpoints_are_kept() {
         let root = tempfile::tempdir().expect("a directory");

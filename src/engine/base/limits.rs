@@ -273,16 +273,20 @@ const _: () = assert!(
 
 /// Part of a snapshot in one message, as etcd sends it.
 pub const SNAPSHOT_BLOB_BYTES: usize = 32 * KIB as usize;
-/// Messages of a snapshot that wait for its client.
-pub const SNAPSHOT_MESSAGES_WAITING_MAX: usize = 16;
+/// Part of a snapshot that a thread encodes at a time. Soft by one value.
+pub const SNAPSHOT_CHUNK_BYTES: usize = 16 * SNAPSHOT_BLOB_BYTES;
+/// Part of the memory budget that the retained versions of a snapshot may take, however full the member is.
+pub const SNAPSHOT_RETAINED_DIVISOR: u64 = 64;
+/// Sum of the times for which writes wait for the memory that one snapshot retains.
+pub const SNAPSHOT_WRITE_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Snapshots and hashes that a member computes at a time.
 pub const BACKUPS_MAX: usize = 4;
 /// Least memory in which a snapshot or a hash sorts versions, whatever the budget.
 pub const BACKUP_SORT_BYTES_MIN: u64 = 6 * MIB;
-/// Longest wait for work that grows with the data: the checkpoint of a snapshot, or the end of a physical compaction.
+/// Longest wait for work that grows with the data: a checkpoint, a rebuild before a snapshot, a physical compaction.
 pub const WHOLE_STATE_TIME_MAX: Duration = Duration::from_hours(1);
-/// Requests of clients that wait for a checkpoint.
-pub const SHARD_BACKUPS_WAITING_MAX: usize = 64;
+/// Open snapshots of a shard, and requests that wait for a snapshot or a checkpoint.
+pub const SHARD_BACKUPS_MAX: usize = 64;
 /// Deletions of one revision that a snapshot may lack.
 pub const RESTORED_DELETIONS_MAX: u32 = 1 << 20;
 /// Longest leaf of an etcd database: etcd puts up to four values into a leaf, however large they are.

@@ -66,7 +66,7 @@ const KIND_END: u8 = 3;
 const ROW_TABLE_OFFSET: usize = 2;
 /// u32: bytes of the row, which follow the head.
 const ROW_LENGTH_OFFSET: usize = 4;
-const ROW_HEAD_BYTES: usize = 8;
+pub(super) const ROW_HEAD_BYTES: usize = 8;
 
 /// Table of the leases. A row has up to [`LEASES_PER_ROW`] of them, in the order of their ids.
 pub(super) const TABLE_LEASES: u16 = 2;

@@ -24,5 +24,5 @@ pub mod scan;
 mod write;
 
 pub use format::{CheckpointId, Origin, Row, Source, TABLE_AUTH, TABLE_V2, leases_of_row};
-pub use read::{CheckpointError, Reader, Restored, check_origin, read_header};
+pub use read::{CheckpointError, Reader, Restored, check_origin};
 pub use write::{Block, Writer};

@@ -6,8 +6,7 @@
 use crate::base::limits::ENTRY_SIZE_BYTES_MAX;
 use crate::base::{ClusterId, ShardId};
 use crate::checkpoint::format::{
-    FORMAT_VERSION, HeaderError, Origin, Row, STREAM_HEADER_BYTES, TABLE_LEASES, TABLE_V2,
-    leases_of, open_block, parse_header,
+    FORMAT_VERSION, HeaderError, Origin, Row, TABLE_LEASES, TABLE_V2, leases_of, parse_header,
 };
 use crate::checkpoint::scan::{Found, Scanner};
 use crate::keyspace::state::{StateBuilder, StateError};
@@ -161,7 +160,7 @@ impl Reader {
             state_bytes,
             has_large_values,
         } = self;
-        scanner.push(block, |found, _| {
+        scanner.push(block, |found| {
             if origin.is_none() {
                 let Found::Origin(found) = found else {
                     return Err(CheckpointError::ItemOrder);
@@ -251,17 +250,6 @@ pub fn check_origin(
         expected_cluster: cluster,
         expected_shard: shard,
     })
-}
-
-/// Reads the header in the first block of a checkpoint, without the rest.
-///
-/// # Errors
-/// [`CheckpointError`] when it is not the first block of one.
-pub fn read_header(first_block: &[u8]) -> Result<Origin, CheckpointError> {
-    let (_, body) = open_block(first_block)
-        .filter(|(header, body)| header.ordinal == 0 && body.len() >= STREAM_HEADER_BYTES)
-        .ok_or(CheckpointError::Block { ordinal: 0 })?;
-    parse_origin(body)
 }
 
 pub(super) fn parse_origin(stream: &[u8]) -> Result<Origin, CheckpointError> {
@@ -354,20 +342,6 @@ mod tests {
             lines.collect::<String>(),
             include_str!("checkpoint-v1.golden")
         );
-    }
-
-    /// Goal: the first block alone says what the checkpoint is.
-    #[test]
-    fn header() {
-        let blocks = written();
-        let origin = read_header(&blocks[0].bytes).expect("a header");
-        assert_eq!(
-            (origin.cluster, origin.shard, origin.term),
-            (CLUSTER, SHARD, Term(5))
-        );
-        assert_eq!(origin.mark.index, Index(6));
-        assert_eq!((origin.mark.revision, origin.mark.floor), (6, 3));
-        assert_eq!(read_header(&[]), Err(CheckpointError::Block { ordinal: 0 }));
     }
 
     fn read(stream: &[u8]) -> Result<Restored, CheckpointError> {

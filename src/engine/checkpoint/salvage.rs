@@ -219,7 +219,8 @@ mod tests {
     use crate::base::limits::CHECKPOINT_BLOCK_BYTES;
     use crate::base::prng::Prng;
     use crate::base::{ClusterId, LeaseId, ShardId, Term};
-    use crate::checkpoint::scan::{Scanner, parts_of_file, version_bytes};
+    use crate::checkpoint::format::{BLOCK_BODY_BYTES, ROW_HEAD_BYTES, VERSION_HEAD_BYTES};
+    use crate::checkpoint::scan::Scanner;
     use crate::checkpoint::{Origin, Writer};
     use crate::keyspace::digest::Digest;
     use crate::keyspace::revision::{FLOOR_NONE, Revision};
@@ -310,11 +311,18 @@ mod tests {
     /// Returns the versions of an intact file that do not touch the blocks in `lost`.
     fn outside(file: &[u8], lost: &Range<usize>) -> Versions {
         let (mut scanner, mut versions) = (Scanner::default(), Vec::new());
+        let mut end = 0;
         for block in file.chunks(CHECKPOINT_BLOCK_BYTES) {
-            let scanned = scanner.push(block, |found, place| {
+            let scanned = scanner.push(block, |found| {
+                let first_block = end / BLOCK_BODY_BYTES;
+                end += match &found {
+                    Found::Origin(_) => STREAM_HEADER_BYTES,
+                    Found::Row { bytes, .. } => ROW_HEAD_BYTES + bytes.len(),
+                    Found::Version(one) => VERSION_HEAD_BYTES + one.key.len() + one.value.len(),
+                };
                 if let Found::Version(version) = found
-                    && parts_of_file(place, version_bytes(&version))
-                        .all(|part| !lost.contains(&(part.start as usize / CHECKPOINT_BLOCK_BYTES)))
+                    && (first_block..end.div_ceil(BLOCK_BODY_BYTES))
+                        .all(|block| !lost.contains(&block))
                 {
                     versions.push((version.revision.main, version.value.to_vec()));
                 }

@@ -3,15 +3,11 @@
 //! Checked are a block's checksum first, then the form and the order of the items, and in the end the counts and the
 //! checksum over everything. Whether the items make a state is the reader's part.
 
-use std::ops::Range;
-
 use crate::base::checksum::Crc32c;
-use crate::base::limits::{
-    CHECKPOINT_BLOCK_BYTES, CHECKPOINT_ROW_BYTES_MAX, CHECKPOINT_ROWS_BYTES_MAX, VERSION_BYTES_MAX,
-};
+use crate::base::limits::{CHECKPOINT_ROW_BYTES_MAX, CHECKPOINT_ROWS_BYTES_MAX, VERSION_BYTES_MAX};
 use crate::checkpoint::format::{
-    BLOCK_BODY_BYTES, BLOCK_HEADER_BYTES, End, Item, ItemError, Origin, Row, STREAM_HEADER_BYTES,
-    TABLE_LEASES, TABLE_V2, VERSION_HEAD_BYTES, open_block, parse_item,
+    End, Item, ItemError, Origin, Row, STREAM_HEADER_BYTES, TABLE_LEASES, TABLE_V2, open_block,
+    parse_item,
 };
 use crate::checkpoint::read::{CheckpointError, parse_origin};
 use crate::keyspace::state::StateVersion;
@@ -35,18 +31,13 @@ pub enum Found<'a> {
     Version(StateVersion<'a>),
 }
 
-/// Place of an item in the stream of a checkpoint.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place(u64);
-
 /// A checkpoint being read: [`Self::push`] for every block in order, then [`Self::finish`].
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Scanner {
     next_ordinal: u32,
     size_bytes: u64,
-    /// The stream as far as no item was made of it, and its place.
+    /// The stream as far as no item was made of it.
     stream: Vec<u8>,
-    place: u64,
     checksum: Crc32c,
     counted: End,
     rows_bytes: usize,
@@ -82,7 +73,7 @@ impl Scanner {
     pub fn push<E: From<CheckpointError>>(
         &mut self,
         block: &[u8],
-        mut each: impl FnMut(Found<'_>, Place) -> Result<(), E>,
+        mut each: impl FnMut(Found<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
         let ordinal = self.next_ordinal;
         let (header, body) = open_block(block)
@@ -95,7 +86,6 @@ impl Scanner {
         let mut stream = std::mem::take(&mut self.stream);
         let taken = self.take_items(&stream, &mut each)?;
         stream.drain(..taken);
-        self.place += taken as u64;
         self.stream = stream;
         Ok(())
     }
@@ -117,14 +107,14 @@ impl Scanner {
     fn take_items<E: From<CheckpointError>>(
         &mut self,
         stream: &[u8],
-        each: &mut impl FnMut(Found<'_>, Place) -> Result<(), E>,
+        each: &mut impl FnMut(Found<'_>) -> Result<(), E>,
     ) -> Result<usize, E> {
         let mut taken = 0;
         if !self.has_origin {
             if stream.len() < STREAM_HEADER_BYTES {
                 return Ok(0);
             }
-            each(Found::Origin(parse_origin(stream)?), Place(0))?;
+            each(Found::Origin(parse_origin(stream)?))?;
 
             self.has_origin = true;
             taken = STREAM_HEADER_BYTES;
@@ -143,7 +133,7 @@ impl Scanner {
                 return Ok(taken);
             };
             if let Some(found) = self.check_item(item)? {
-                each(found, Place(self.place + taken as u64))?;
+                each(found)?;
             }
 
             taken += size;
@@ -186,35 +176,6 @@ impl Scanner {
                 None
             }
         })
-    }
-}
-
-/// Returns the size of a version's item.
-#[must_use]
-pub fn version_bytes(version: &StateVersion<'_>) -> usize {
-    VERSION_HEAD_BYTES + version.key.len() + version.value.len()
-}
-
-/// Returns the parts of the file that hold `size_bytes` of the stream from a place on.
-pub fn parts_of_file(place: Place, size_bytes: usize) -> impl Iterator<Item = Range<u64>> {
-    let body_bytes = BLOCK_BODY_BYTES as u64;
-    let mut next = place.0;
-    let end = next + size_bytes as u64;
-    std::iter::from_fn(move || {
-        let (block, within) = (next / body_bytes, next % body_bytes);
-        let length = (body_bytes - within).min(end - next);
-        next += length;
-        let begin = block * CHECKPOINT_BLOCK_BYTES as u64 + BLOCK_HEADER_BYTES as u64 + within;
-        (length > 0).then_some(begin..begin + length)
-    })
-}
-
-/// Parses the item of a version that was read by its place. None if it is another item.
-#[must_use]
-pub fn parse_version(item: &[u8]) -> Option<StateVersion<'_>> {
-    match parse_item(item, ITEM_BYTES_MAX) {
-        Ok(Some((Item::Version(version), size))) if size == item.len() => Some(version),
-        _ => None,
     }
 }
 

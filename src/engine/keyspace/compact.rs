@@ -13,9 +13,11 @@ use std::sync::{Arc, Weak};
 
 use super::Keyspace;
 use super::history::History;
+use super::record::Key;
 use super::revision::{FLOOR_NONE, Revision};
 use super::steps::{RECLAIM_STEPS, SWEEP_STEPS, Steps};
 use super::sweep::Sweep;
+use super::versions::Versions;
 use crate::base::limits::{
     RECLAIM_CHANGES_PER_VERSION, RECLAIM_UNPAID_CHANGES_MAX, SLICE_STEPS_MAX,
 };
@@ -312,7 +314,7 @@ impl Keyspace {
             };
             let is_needless =
                 |oldest, live: bool| oldest < first_kept || below && oldest == revision && !live;
-            while self.drop_oldest(key.bytes(), is_needless) {}
+            while self.drop_oldest(&key, is_needless) {}
             if below {
                 self.history.drop_oldest();
                 self.reclaim.place = self.history.front();
@@ -328,16 +330,20 @@ impl Keyspace {
 
     pub(super) fn drop_oldest(
         &mut self,
-        key: &[u8],
+        key: &Key,
         drop: impl FnOnce(Revision, bool) -> bool,
     ) -> bool {
-        let popped = self
-            .keys
-            .pop_oldest(key, |oldest| drop(oldest.revision(), oldest.is_live()));
+        let popped = self.keys.pop_oldest(key.bytes(), |oldest| {
+            drop(oldest.revision(), oldest.is_live())
+        });
         let Some((record, key_gone)) = popped else {
             return false;
         };
-        self.forget(key, &record, key_gone);
+        if !self.snapshots.is_empty() {
+            let successor = self.keys.find(key.bytes()).map(Versions::oldest);
+            self.snapshots.retain(key, &record, successor);
+        }
+        self.forget(key.bytes(), &record, key_gone);
         self.tally.reclaimed += 1;
         true
     }

@@ -196,7 +196,12 @@ impl KeyIndex {
         });
     }
 
-    fn scan_places(&self, span: &Span, mut visit: impl FnMut(&Leaf, usize) -> ControlFlow<()>) {
+    /// Like [`KeyIndex::scan`], with the leaf of each key and its index there.
+    pub(super) fn scan_places(
+        &self,
+        span: &Span,
+        mut visit: impl FnMut(&Leaf, usize) -> ControlFlow<()>,
+    ) {
         let branches = &self.branches.parts()[self.branches.first_in(span)..];
         for leaf in branches
             .iter()

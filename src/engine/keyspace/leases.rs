@@ -122,8 +122,8 @@ pub(super) struct Leases {
     attached_count: u64,
     /// Changes that are not committed, oldest first.
     pending: VecDeque<Change>,
-    /// Checkpoint that has not shown all leases.
-    walk: Option<Walk>,
+    /// Walks that have not shown all leases.
+    walks: BTreeMap<WalkOwner, Walk>,
     /// Set in a cluster with several shards.
     ended: Option<Ended>,
     /// Whether any lease has had a remaining time.
@@ -156,11 +156,19 @@ struct Change {
     is_checkpoint: bool,
 }
 
+/// Reader with a walk of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum WalkOwner {
+    Checkpoint,
+    /// With a number that no other snapshot of the keyspace has.
+    Snapshot(u64),
+}
+
 /// The leases at one committed index, shown in the order of their ids while the table changes.
 #[derive(Debug)]
 struct Walk {
     index: Index,
-    /// The last lease that was shown.
+    /// Last lease that was shown. A snapshot keeps its position itself, because it may repeat a leg.
     shown: Option<LeaseId>,
     /// Leases that ended or changed after the index, as they were there.
     changed: BTreeMap<LeaseId, StoredLease>,
@@ -228,12 +236,13 @@ impl Leases {
     }
 
     fn changed(&mut self, index: Index, id: LeaseId, before: Option<Lease>, is_checkpoint: bool) {
-        if let Some(walk) = &mut self.walk
-            && let Some(lease) = &before
-            && lease.granted <= walk.index
-            && !walk.has_shown(id)
-        {
-            walk.changed.entry(id).or_insert(lease.stored());
+        for walk in self.walks.values_mut() {
+            if let Some(lease) = &before
+                && lease.granted <= walk.index
+                && !walk.has_shown(id)
+            {
+                walk.changed.entry(id).or_insert(lease.stored());
+            }
         }
         self.pending.push_back(Change {
             index,
@@ -385,29 +394,45 @@ impl Leases {
         changed
     }
 
-    /// Begins to show the leases at the last committed index. An earlier walk ends.
-    pub(super) fn begin_walk(&mut self, index: Index) {
-        self.walk = Some(Walk {
+    /// Begins to show the leases at the last committed index. An earlier walk of the same owner ends.
+    pub(super) fn begin_walk(&mut self, owner: WalkOwner, index: Index) {
+        let walk = Walk {
             index,
             shown: None,
             changed: self.changed_after(index),
-        });
+        };
+        self.walks.insert(owner, walk);
     }
 
-    /// Returns the next lease of the walk. None at its end.
-    pub(super) fn walk_next(&mut self) -> Option<(LeaseId, StoredLease)> {
-        let walk = self.walk.as_mut()?;
-        let mut rest = self.table.range(behind(walk.shown));
-        let known = rest.find(|(_, lease)| lease.granted <= walk.index);
-        let known = known.map(|(id, lease)| (*id, lease.stored()));
-        let changed = walk.changed.first_key_value();
+    pub(super) fn end_walk(&mut self, owner: WalkOwner) {
+        self.walks.remove(&owner);
+    }
+
+    /// Returns the lease of a walk that follows `last`.
+    pub(super) fn walk_after(
+        &self,
+        owner: WalkOwner,
+        last: Option<LeaseId>,
+    ) -> Option<(LeaseId, StoredLease)> {
+        let walk = self.walks.get(&owner)?;
+        let changed = walk.changed.range(behind(last)).next();
         let changed = changed.map(|(id, lease)| (*id, *lease));
-        // Of two with the same id, the first one is taken.
-        let Some((id, mut lease)) = changed.into_iter().chain(known).min_by_key(|(id, _)| *id)
-        else {
-            self.walk = None;
+        let mut before_changed = self
+            .table
+            .range(behind(last))
+            .take_while(|(id, _)| changed.is_none_or(|(changed, _)| **id < changed));
+        let known = before_changed.find(|(_, lease)| lease.granted <= walk.index);
+        known.map(|(id, lease)| (*id, lease.stored())).or(changed)
+    }
+
+    /// Returns the next lease of the checkpoint's walk. None at its end.
+    pub(super) fn walk_next(&mut self) -> Option<(LeaseId, StoredLease)> {
+        let owner = WalkOwner::Checkpoint;
+        let Some((id, mut lease)) = self.walk_after(owner, self.walks.get(&owner)?.shown) else {
+            self.end_walk(owner);
             return None;
         };
+        let walk = self.walks.get_mut(&owner)?;
         walk.shown = Some(id);
         walk.changed.remove(&id);
         if self.ended.is_none() {
@@ -613,7 +638,7 @@ mod tests {
             last = page.1;
         }
         assert_eq!(paged, [one, two]);
-        leases.begin_walk(Index(2));
+        leases.begin_walk(WalkOwner::Checkpoint, Index(2));
         leases.checkpoint(Index(5), two, 0);
         leases.checkpoint(Index(6), two, 20);
         leases.end(Index(7), two);

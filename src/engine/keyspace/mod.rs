@@ -39,6 +39,8 @@ pub mod auth;
 mod count;
 pub mod cursor;
 pub mod range;
+pub mod snapshot_scan;
+pub mod snapshots;
 pub mod usage;
 pub mod version_scan;
 
@@ -69,6 +71,7 @@ use index::{KeyIndex, Pushed};
 use leases::{Grant, Lease, LeaseTimer, Leases, lease_of};
 use record::Record;
 use revision::{FIRST_MAIN, FLOOR_NONE, View};
+use snapshots::Snapshots;
 use steps::{Steps, TRUNCATE_STEPS};
 use versions::Versions;
 
@@ -146,6 +149,7 @@ pub struct Keyspace {
     copied_floor: i64,
     /// Pins of cursors. Unlike the others, they can be ended. A read adds one without changing the keyspace.
     cursors: RefCell<Pins>,
+    snapshots: Snapshots,
     reclaim: Reclaim,
     codec: Codec,
     attempts: AttemptTable,
@@ -185,6 +189,7 @@ impl Keyspace {
             pins: Pins::default(),
             copied_floor: FLOOR_NONE,
             cursors: RefCell::default(),
+            snapshots: Snapshots::default(),
             reclaim: Reclaim::default(),
             codec: Codec::default(),
             attempts: AttemptTable::default(),
@@ -415,7 +420,9 @@ impl Keyspace {
     /// read or applied afterwards.
     #[must_use]
     pub fn take_contents(&mut self) -> Keyspace {
+        self.end_snapshots();
         let taken = Keyspace {
+            snapshots: std::mem::take(&mut self.snapshots),
             keys: std::mem::take(&mut self.keys),
             history: std::mem::take(&mut self.history),
             leases: std::mem::take(&mut self.leases),

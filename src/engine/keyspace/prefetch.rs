@@ -21,6 +21,8 @@ const PREFETCH_KEYS_MIN: usize = 4;
 pub(super) const CACHE_LINE_BYTES: usize = 64;
 /// The processor prefetches the rest of a longer value by itself.
 const VALUE_LINES_MAX: usize = 4;
+/// Earlier versions of each key that a batch loads. A longer list is a batch of its own.
+const OLDER_VERSIONS_MAX: usize = 4;
 
 type Batch<T> = SmallVec<[T; PREFETCH_KEYS_MAX]>;
 
@@ -134,7 +136,25 @@ pub(super) fn prefetch_entries(leaf: &Leaf, at: usize) {
     }
 }
 
-fn prefetch_value(record: &Record) {
+/// Prefetches the keys of a leaf from `at` on with their first versions and without values, if a batch begins there.
+pub(super) fn prefetch_versions(leaf: &Leaf, at: usize) {
+    if at.is_multiple_of(PREFETCH_KEYS_MAX) {
+        let mut lists = Batch::new();
+        for (key, versions) in leaf.entries(at..leaf.len().min(at + PREFETCH_KEYS_MAX)) {
+            key.prefetch();
+            versions.newest().prefetch();
+            lists.extend(versions.older());
+        }
+        lists.iter().for_each(|older| older[0].prefetch_handle());
+        for older in lists {
+            let first = older.iter().take(OLDER_VERSIONS_MAX);
+            first.for_each(Record::prefetch);
+        }
+    }
+}
+
+#[inline]
+pub(super) fn prefetch_value(record: &Record) {
     for line in record
         .value()
         .chunks(CACHE_LINE_BYTES)

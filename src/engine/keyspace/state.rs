@@ -19,7 +19,7 @@ use bytes::Bytes;
 
 use super::compact::{Pin, Reclaim};
 use super::digest::Digest;
-use super::leases::StoredLease;
+use super::leases::{StoredLease, WalkOwner};
 use super::record::{Key, Record};
 use super::revision::{FIRST_MAIN, FLOOR_NONE, Revision};
 use super::span::Span;
@@ -88,6 +88,7 @@ impl<'a> StateVersion<'a> {
         }
     }
 
+    #[inline]
     pub(super) fn of(key: &'a [u8], record: &'a Record) -> StateVersion<'a> {
         StateVersion {
             key,
@@ -127,7 +128,9 @@ impl StateWalk {
     pub fn new(keyspace: &mut Keyspace) -> StateWalk {
         let mark = keyspace.committed;
         let pin = keyspace.pins.pin(mark.floor);
-        keyspace.leases.begin_walk(mark.index);
+        keyspace
+            .leases
+            .begin_walk(WalkOwner::Checkpoint, mark.index);
         StateWalk {
             mark,
             pin: Some(pin),

@@ -54,6 +54,11 @@ impl Sweep {
                     deleted.push(key.clone());
                     break;
                 };
+                if !keyspace.snapshots.is_empty() {
+                    steps.take();
+                    let successor = versions.held().oldest();
+                    keyspace.snapshots.retain(key, &record, Some(successor));
+                }
                 keyspace.size_bytes -= version_bytes(record.value());
                 keyspace.tally.reclaimed += 1;
                 keyspace.tally.swept += 1;
@@ -63,7 +68,7 @@ impl Sweep {
         keyspace.freed_bytes += size_before - keyspace.size_bytes;
         // A scan cannot remove keys.
         for key in deleted {
-            keyspace.drop_oldest(key.bytes(), |_, _| true);
+            keyspace.drop_oldest(&key, |_, _| true);
         }
         if let Some(key) = &stopped {
             self.rest.resume_at(key.bytes());

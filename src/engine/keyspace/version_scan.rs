@@ -22,6 +22,7 @@ use super::leases::StoredLease;
 use super::record::{Key, Record};
 use super::request::KeyspaceError;
 use super::revision::{FIRST_MAIN, Revision};
+use super::snapshot_scan::{SnapshotBatch, SnapshotScan};
 use super::span::Span;
 use super::state::{HISTORY_STEPS, StateVersion};
 use super::steps::{PACK_STEPS, Steps};
@@ -88,17 +89,19 @@ pub struct Batch {
     size_bytes: usize,
 }
 
-/// Request for one leg.
+/// Request for one leg of a hash or a snapshot.
 #[derive(Clone, Debug)]
 pub enum ScanRequest {
     Begin(Hashed),
     Next(Box<VersionScan>),
+    Snapshot(Box<SnapshotScan>),
 }
 
 #[derive(Clone, Debug)]
 pub enum ScanResponse {
     Begun(ScanScope, Box<VersionScan>),
     Next(Batch, Box<VersionScan>),
+    Snapshot(SnapshotBatch, Box<SnapshotScan>),
 }
 
 /// One leg of a scan.

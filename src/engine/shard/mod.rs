@@ -512,7 +512,9 @@ impl Shard {
             LocalRequest::User => Response::Auth(AuthResponse::User(caller.user().cloned())),
             LocalRequest::RequireRoot => Response::Permitted,
             LocalRequest::MoveLeader(to) => return self.take_move(origin, deadline, to),
-            LocalRequest::Checkpoint => return self.take_backup(origin, deadline, caller.clone()),
+            LocalRequest::Snapshot | LocalRequest::Checkpoint => {
+                return self.take_backup(origin, deadline, caller.clone(), request);
+            }
         };
         self.answer(origin, Ok(response));
     }

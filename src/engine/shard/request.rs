@@ -19,6 +19,7 @@ use crate::keyspace::request::{
     DeleteRangeRequest, DeleteRangeResponse, KeyRange, KeyspaceError, PutRequest, PutResponse,
     RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
+use crate::keyspace::snapshot_scan::{SnapshotScan, SnapshotScope};
 use crate::keyspace::usage::{UsagePage, UsageScan};
 use crate::keyspace::v2;
 use crate::keyspace::version_scan::{ScanRequest, ScanResponse};
@@ -291,7 +292,9 @@ pub enum LocalRequest {
     Timeouts,
     /// Maintenance.MoveLeader to this member. Refused unless the member it reached leads.
     MoveLeader(MemberId),
-    /// A durable checkpoint with everything that is committed now, for a backup.
+    /// Begins a snapshot with everything that is committed now.
+    Snapshot,
+    /// A durable checkpoint with everything that is committed now.
     Checkpoint,
     /// Succeeds if the caller has the role root, and does nothing.
     RequireRoot,
@@ -519,10 +522,16 @@ pub struct Header {
 /// Parts that a snapshot is made of.
 #[derive(Clone, Debug)]
 pub struct BackupSource {
-    /// Index up to which a durable checkpoint has everything.
-    pub index: Index,
-    /// Users and roles that protect a prefix shard, whose checkpoint lacks them. They are not older than the checkpoint.
-    pub root_auth: Option<Arc<AuthTable>>,
+    pub scope: SnapshotScope,
+    pub scan: Box<SnapshotScan>,
+    /// Term of the scope's index.
+    pub term: Term,
+    pub auth: Arc<AuthTable>,
+    /// Whether `auth` is a prefix shard's copy of the root shard's users and roles. It is not older than the keys.
+    pub has_root_auth: bool,
+    pub migration: Migration,
+    /// See [`HistoryId::founding`](crate::base::HistoryId::founding).
+    pub founding: u64,
 }
 
 /// Response of a shard.
@@ -567,8 +576,10 @@ pub enum Response {
     Changes(Box<Changes>),
     /// To a request about leases.
     Lease(LeaseResponse),
-    /// To a request for a checkpoint.
-    Checkpoint(BackupSource),
+    /// To [`LocalRequest::Snapshot`].
+    Snapshot(Box<BackupSource>),
+    /// Index of a durable checkpoint.
+    Checkpoint(Index),
     /// To a request about users and roles.
     Auth(AuthResponse),
     /// To a request that only succeeds or fails.
@@ -714,11 +725,9 @@ pub enum Refusal {
         "the election timeout is too short for the measured round trips and syncs, or for the kernel's retransmission timeout"
     )]
     TimeoutTooShort,
-    /// The checkpoint for a snapshot could not be written.
+    /// A requested checkpoint could not be written.
     #[error(
-        "this member cannot write the checkpoint that a snapshot needs; its log has the cause. Free disk space, or save \
-         at another member. If this member's files are missing, keep it running and follow `kontiki explain`. If they \
-         are intact, you can also stop it and run `kontiki backup --data-dir`"
+        "this member cannot write a checkpoint; its log has the cause. Free disk space, and try again"
     )]
     NoCheckpoint,
     /// The member is stopping.

@@ -45,6 +45,9 @@ impl Shard {
             self.end_costly_cursors(now);
         }
         self.state.reclaim(steps);
+        if self.state.keyspace.snapshot_count() > 0 || self.state.awaits_snapshots {
+            self.limit_snapshots(now);
+        }
         steps.put_back(for_checkpoint);
         self.drive_checkpoints(now, steps, effects);
         if self.group.compare.is_some() {

@@ -304,6 +304,7 @@ pub fn encode_response(response: &Response) -> Option<(Method, Bytes)> {
         | Response::Migration { .. }
         | Response::MemberList(_)
         | Response::Changes(_)
+        | Response::Snapshot(_)
         | Response::Checkpoint(_)
         | Response::LeaderMoved => return None,
     })

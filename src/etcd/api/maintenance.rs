@@ -43,12 +43,19 @@ pub struct SnapshotResponse {
     pub is_confirmed: bool,
 }
 
+/// etcd's request to defragment, which is empty, with a field that only `kontiki ctl defrag --checkpoint` sets.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct DefragmentRequest {
+    #[prost(bool, tag = "10000")]
+    pub writes_checkpoint: bool,
+}
+
 /// Decodes a request for a snapshot.
 ///
 /// # Errors
 /// The status the client gets.
 pub fn snapshot(message: Bytes, _: &Context<'_>) -> Result<Call, RpcStatus> {
-    Ok(Call::Snapshot(form::decode(message)?))
+    Ok(Call::Recipe(Recipe::Snapshot(form::decode(message)?)))
 }
 
 /// Decodes a request for the hash of everything.
@@ -74,7 +81,7 @@ pub fn hash_kv(message: Bytes, _: &Context<'_>) -> Result<Call, RpcStatus> {
 /// # Errors
 /// The part is too large for gRPC.
 pub fn snapshot_response(
-    blob: &[u8],
+    blob: Bytes,
     remaining_bytes: u64,
     history: u64,
     is_confirmed: bool,
@@ -83,7 +90,7 @@ pub fn snapshot_response(
         history,
         is_confirmed,
         remaining_bytes,
-        blob: Bytes::copy_from_slice(blob),
+        blob,
         version: version::STORAGE.to_owned(),
     })
 }
@@ -185,8 +192,11 @@ pub fn alarm_message(request: AlarmRequest) -> pb::AlarmRequest {
 /// # Errors
 /// The status for a message that cannot be decoded.
 pub fn defragment(message: Bytes, _: &Context<'_>) -> Result<Call, RpcStatus> {
-    let pb::DefragmentRequest {} = form::decode(message)?;
-    Ok(LocalRequest::RequireRoot.into())
+    let DefragmentRequest { writes_checkpoint } = form::decode(message)?;
+    Ok(match writes_checkpoint {
+        true => LocalRequest::Checkpoint.into(),
+        false => LocalRequest::RequireRoot.into(),
+    })
 }
 
 /// The answer to a status request.

@@ -36,8 +36,6 @@ pub enum Call {
     Ask(Request),
     /// A range in several messages.
     Pages(RangeRequest),
-    /// A snapshot, made of a checkpoint.
-    Snapshot(SnapshotRequest),
     /// This response, which needs no shard.
     Respond(Bytes),
     /// This message, on a stream that stays open.
@@ -82,6 +80,8 @@ pub enum Recipe {
     Usage(UsageQuery),
     /// Maintenance.Hash and Maintenance.HashKV.
     Hash(Hashed),
+    /// Maintenance.Snapshot.
+    Snapshot(SnapshotRequest),
     /// Admin.V2Tree.
     V2Tree(V2TreeRequest),
 }
@@ -110,7 +110,7 @@ impl Call {
                 | LocalRequest::Shards,
             )) => true,
             Call::Ask(Request::Read(ReadRequest::Range(range))) => range.serializable,
-            Call::Snapshot(_) | Call::Recipe(Recipe::Usage(_)) => true,
+            Call::Recipe(Recipe::Snapshot(_) | Recipe::Usage(_)) => true,
             _ => false,
         }
     }
@@ -375,11 +375,13 @@ pub fn encode(identity: &Identity, header: &Header, response: Response) -> Resul
         | Response::V2(_)
         | Response::Usage(_)
         | Response::Versions(_)
-        | Response::Checkpoint(_)
+        | Response::Snapshot(_)
         | Response::Root(_) => Err(status::WRONG_ANSWER),
         // Without a header, as etcd's.
         Response::LeaderMoved => convert::frame(&MoveLeaderResponse { header: None }),
-        Response::Permitted => convert::frame(&DefragmentResponse { header: None }),
+        Response::Permitted | Response::Checkpoint(_) => {
+            convert::frame(&DefragmentResponse { header: None })
+        }
         Response::Shards(shards) => convert::frame(&admin::shards_response(header, shards)),
         Response::Auth(response) => auth::response(header, response),
         Response::MemberAdded { member, members } => {

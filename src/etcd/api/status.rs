@@ -244,8 +244,9 @@ statuses! {
     NO_RANDOM = Internal, "cannot read random bytes";
     /// A message is compressed, and the headers do not say how.
     COMPRESSED_WITHOUT_ENCODING = Internal, "grpc: compressed flag set with identity or empty encoding";
-    /// The thread of a snapshot has ended without a result.
-    BACKUP_FAILED = Internal, "the snapshot failed: see the member's log";
+    /// Each attempt of a hash was ended.
+    HASH_INTERRUPTED = ResourceExhausted, "kontiki: the hash was interrupted repeatedly, because writes needed the memory of compacted \
+        versions or the member replaced its data. Try again at a time of fewer writes, or raise --memory-budget-bytes";
     /// The shard's response does not fit the request.
     WRONG_ANSWER = Internal, "internal error: the response does not match the request";
 }

@@ -8,7 +8,6 @@ use kontiki_engine::keyspace::auth::{
 use super::ReadAt;
 use super::bbolt::File;
 use super::buckets::{Sink, put};
-use super::export::ExportError;
 use super::import::{ImportError, damaged};
 use super::records::{Field, next_field, put_number, put_text};
 
@@ -24,21 +23,20 @@ pub fn version(table: &AuthTable) -> u64 {
     table.revision().saturating_mul(2) | u64::from(table.is_enabled())
 }
 
-pub(super) fn export(table: &AuthTable, sink: &mut impl Sink) -> Result<(), ExportError> {
+pub(super) fn export(table: &AuthTable, sink: &mut impl Sink) {
     sink.bucket("auth");
     if *table != AuthTable::default() {
-        put(sink, "authEnabled", &[table.is_enabled().into()])?;
-        put(sink, "authRevision", &table.revision().to_be_bytes())?;
+        put(sink, "authEnabled", &[table.is_enabled().into()]);
+        put(sink, "authRevision", &table.revision().to_be_bytes());
     }
     sink.bucket("authRoles");
     for (name, role) in table.roles() {
-        put(sink, name, &role_record(name, role))?;
+        put(sink, name, &role_record(name, role));
     }
     sink.bucket("authUsers");
     for (name, user) in table.users() {
-        put(sink, name, &user_record(name, user))?;
+        put(sink, name, &user_record(name, user));
     }
-    Ok(())
 }
 
 fn role_record(name: &str, role: &Role) -> Vec<u8> {

@@ -10,7 +10,6 @@ use kontiki_engine::keyspace::state::StateVersion;
 use kontiki_engine::keyspace::version_scan::{Batch, Hashed, ScanScope};
 
 use super::buckets::{self, Sink};
-use super::export::ExportError;
 use super::order::Lowest;
 use super::records::{Record, RecordKey};
 use super::v2::Rows;
@@ -85,14 +84,14 @@ impl Hasher {
                 size_bytes: size_bytes.into(),
             });
         }
-        (!has_more).then(|| self.finish().expect("a checksum takes everything"))
+        (!has_more).then(|| self.finish())
     }
 
-    fn finish(&mut self) -> Result<u32, ExportError> {
+    fn finish(&mut self) -> u32 {
         let mut all = Checksum::default();
         let is_whole = self.scope.hashed == Hashed::Everything;
         if is_whole {
-            buckets::put_before_keys(&self.scope.auth, None, &mut all)?;
+            buckets::put_before_keys(&self.scope.auth, None, &mut all);
         }
         all.bucket("key");
         all.join(self.kept);
@@ -100,12 +99,16 @@ impl Hasher {
         if is_whole {
             let mut rows = Rows::default();
             for (_, item) in self.scope.v2.take().into_iter().flatten() {
-                rows.put(&item.to_row(), &mut all)?;
+                rows.put(&item.to_row(), &mut all);
             }
             buckets::sort_leases(&mut self.leases);
-            buckets::put_after_keys(&self.leases, self.scope.floor, None, &mut all)?;
+            all.bucket(buckets::LEASES);
+            for lease in &self.leases {
+                buckets::put_lease(*lease, &mut all);
+            }
+            buckets::put_after_leases(self.scope.floor, None, &mut all);
         }
-        Ok(all.crc)
+        all.crc
     }
 }
 
@@ -133,15 +136,7 @@ impl Sink for Checksum {
         self.add_bytes(name.as_bytes());
     }
 
-    fn add(
-        &mut self,
-        key: &[u8],
-        _: usize,
-        value: &mut dyn FnMut(&mut Vec<u8>),
-    ) -> Result<(), ExportError> {
-        let mut bytes = key.to_vec();
-        value(&mut bytes);
-        self.add_bytes(&bytes);
-        Ok(())
+    fn put(&mut self, key: &[u8], value: &[u8]) {
+        self.add_bytes(&[key, value].concat());
     }
 }

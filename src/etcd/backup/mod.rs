@@ -1,12 +1,12 @@
-//! Backups in etcd's format: a snapshot file made of a checkpoint, and a state made of such a file.
+//! Backups in etcd's format: a snapshot file made of a state, and a state made of such a file.
 //!
 //! etcd keeps its data in one bbolt file, and a snapshot is a copy of it. Owns that format in both directions, and
 //! etcd's hashes over it. Must never open a file: callers hand in what can be read. Runs on threads beside the cores,
 //! because it takes as long as reading the whole state.
 //!
 //! ```text
-//! checkpoint -> export -> bbolt::Writer -> snapshot        snapshot -> bbolt::File -> import -> keyspace
-//! keyspace   -> hash
+//! keyspace -> export -> bbolt::Writer -> snapshot        snapshot -> bbolt::File -> import -> keyspace
+//! keyspace -> hash
 //! ```
 
 pub mod auth;
@@ -20,7 +20,6 @@ pub mod import;
 mod order;
 pub mod part;
 pub mod records;
-pub mod runs;
 #[cfg(test)]
 mod tests;
 pub mod v2;

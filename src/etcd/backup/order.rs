@@ -1,9 +1,14 @@
 //! Small facts about versions in the order of their revisions, in bounded memory.
 //!
-//! A state has its kept versions in the order of their keys, etcd in that of their revisions. If there are more than memory
+//! A scan hands out versions in the order of their keys, etcd in that of their revisions. If there are more than memory
 //! holds, each round takes the lowest revisions above those of the round before.
 
+use std::ops::Range;
+
 use kontiki_engine::keyspace::revision::Revision;
+
+/// With fewer entries, the two copies of one revision could leave a round empty.
+const COUNT_MIN: usize = 4;
 
 pub(super) struct Lowest<T> {
     /// First revision of this round.
@@ -23,39 +28,61 @@ impl<T> Lowest<T> {
     }
 
     pub(super) fn new(size_bytes: u64) -> Lowest<T> {
-        let count_max = (size_bytes as usize / size_of::<(Revision, T)>()).max(2);
+        let count_max = (size_bytes as usize / size_of::<(Revision, T)>()).max(COUNT_MIN);
         Lowest {
             from: Revision::default(),
             until: None,
             count_max,
-            entries: Vec::with_capacity(count_max),
+            entries: Vec::new(),
         }
     }
 
-    /// Adds an entry if it belongs to this round. Revisions must differ.
+    /// Returns the revisions that this round takes. The end may still fall.
+    pub(super) fn window(&self) -> Range<Revision> {
+        let last = Revision {
+            main: i64::MAX,
+            sub: 0,
+        };
+        self.from..self.until.unwrap_or(last)
+    }
+
+    /// Adds an entry if it belongs to this round. A revision may be offered twice.
+    #[inline]
     pub(super) fn offer(&mut self, revision: Revision, entry: impl FnOnce() -> T) {
-        if self.wants(revision) && self.entries.len() == self.count_max {
-            let kept = self.count_max * 3 / 4;
-            let (_, first_left, _) = self
-                .entries
-                .select_nth_unstable_by_key(kept, |entry| entry.0);
-            self.until = Some(first_left.0);
-            self.entries.truncate(kept);
+        if self.entries.len() == self.entries.capacity() && self.window().contains(&revision) {
+            self.make_room();
         }
-        if self.wants(revision) {
+        if self.window().contains(&revision) {
             self.entries.push((revision, entry()));
         }
     }
 
-    /// Ends a round. Returns whether a further one is needed, and the entries in their order.
-    pub(super) fn end_round(&mut self) -> (bool, impl Iterator<Item = (Revision, T)>) {
-        self.entries.sort_unstable_by_key(|entry| entry.0);
+    /// Ends a round. Returns whether a further one is needed, and the entries in their order. The caller drops them before
+    /// the next round.
+    pub(super) fn end_round(&mut self) -> (bool, Vec<(Revision, T)>) {
+        let mut entries = std::mem::take(&mut self.entries);
+        entries.sort_unstable_by_key(|entry| rank(entry.0));
+        entries.dedup_by_key(|entry| entry.0);
         let until = self.until.take();
         self.from = until.unwrap_or_default();
-        (until.is_some(), self.entries.drain(..))
+        (until.is_some(), entries)
     }
 
-    fn wants(&self, revision: Revision) -> bool {
-        self.from <= revision && self.until.is_none_or(|until| revision < until)
+    /// Takes the memory of a round, or leaves the highest quarter of the entries to the next one.
+    #[cold]
+    fn make_room(&mut self) {
+        if self.entries.is_empty() {
+            return self.entries.reserve_exact(self.count_max);
+        }
+        let (_, &mut (until, _), _) = self
+            .entries
+            .select_nth_unstable_by_key(self.count_max * 3 / 4, |entry| rank(entry.0));
+        self.until = Some(until);
+        self.entries.retain(|entry| entry.0 < until);
     }
+}
+
+/// Returns a number in the order of the revisions, whose comparison needs no branch.
+fn rank(revision: Revision) -> i128 {
+    i128::from(revision.main) << u32::BITS | i128::from(revision.sub)
 }

@@ -8,7 +8,6 @@ use kontiki_engine::base::limits::SHARDS_MAX;
 use super::ReadAt;
 use super::bbolt::{File, FileError};
 use super::buckets::{Sink, put};
-use super::export::ExportError;
 
 /// Key of the mark. Its value is the shard and the number of shards, such as `0/3`.
 const KEY: &[u8] = b"kontikiShard";
@@ -31,6 +30,17 @@ pub struct Part {
 }
 
 impl Part {
+    /// Returns the mark for a shard of a cluster with these prefixes. `None` if there is no other shard.
+    #[must_use]
+    pub fn new(shard: ShardId, prefixes: &[String], has_root_auth: bool) -> Option<Part> {
+        (!prefixes.is_empty()).then(|| Part {
+            shard,
+            shard_count: prefixes.len() + 1,
+            prefixes: prefixes.to_vec(),
+            has_root_auth,
+        })
+    }
+
     /// Returns the mark of a file. Ignores it if an etcd has run on the file since: that etcd had all its keys.
     ///
     /// # Errors
@@ -62,15 +72,14 @@ impl Part {
             && (self.prefixes.is_empty() || self.prefixes == prefixes)
     }
 
-    pub(super) fn export(self, sink: &mut impl Sink) -> Result<(), ExportError> {
+    pub(super) fn export(&self, sink: &mut impl Sink) {
         let value = format!("{}/{}", self.shard, self.shard_count);
-        put(sink, KEY, value.as_bytes())?;
+        put(sink, KEY, value.as_bytes());
         let prefixes = serde_json::to_vec(&self.prefixes).expect("texts always encode");
-        put(sink, PREFIXES_KEY, &prefixes)?;
+        put(sink, PREFIXES_KEY, &prefixes);
         if self.has_root_auth {
-            put(sink, ROOT_AUTH_KEY, &[])?;
+            put(sink, ROOT_AUTH_KEY, &[]);
         }
-        Ok(())
     }
 
     fn parse(value: &[u8]) -> Option<Part> {

@@ -1,14 +1,12 @@
 //! From a keyspace to a snapshot and back, and hashes beside a slow computation by etcd's rules.
 
-use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::io;
 use std::ops::ControlFlow;
-use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use kontiki_engine::base::checksum::Crc32c;
+use kontiki_engine::base::limits::SNAPSHOT_BLOB_BYTES;
 use kontiki_engine::base::prng::Prng;
 use kontiki_engine::base::{ClusterId, Index, ShardId, Term};
 use kontiki_engine::checkpoint::{Origin, Writer};
@@ -17,17 +15,16 @@ use kontiki_engine::keyspace::apply::ApplyJob;
 use kontiki_engine::keyspace::cursor::CursorEnded;
 use kontiki_engine::keyspace::effects::Effect;
 use kontiki_engine::keyspace::request::KeyspaceError;
+use kontiki_engine::keyspace::snapshot_scan::SnapshotScan;
 use kontiki_engine::keyspace::state::StateWalk;
 use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::keyspace::version_scan::{Hashed, ScanJob, VersionScan};
 
-use super::ReadAt;
 use super::bbolt::File;
-use super::export::{Archive, ExportError};
+use super::export::{Export, Exporter, Surroundings};
 use super::hash::Hasher;
 use super::import::{ImportError, import};
 use super::records::{Record, RecordKey};
-use super::runs::{NewScratch, Scratch};
 
 fn put(key: &str, value_bytes: usize, lease: i64) -> Effect {
     Effect::Put {
@@ -89,60 +86,82 @@ fn checkpoint_with(keyspace: &mut Keyspace, mut between: impl FnMut(&mut Keyspac
     file
 }
 
-/// File that counts its reads and their bytes.
-#[derive(Default)]
-struct Counted {
-    bytes: Vec<u8>,
-    reads: Rc<Cell<[usize; 2]>>,
-    /// Flips this byte of a temporary file.
-    damaged_at: Option<usize>,
-}
-
-impl ReadAt for Counted {
-    fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
-        self.reads
-            .update(|[count, bytes]| [count + 1, bytes + into.len()]);
-        self.bytes.read_at(offset, into)
+fn surroundings() -> Surroundings {
+    Surroundings {
+        term: Term(1),
+        auth: Arc::default(),
+        part: None,
     }
-}
-
-impl Scratch for Counted {
-    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.bytes.extend_from_slice(bytes);
-        Ok(())
-    }
-
-    fn finish(&mut self) -> io::Result<()> {
-        if let Some(at) = self.damaged_at {
-            self.bytes[at] ^= 1;
-        }
-        Ok(())
-    }
-}
-
-fn no_scratch(_: u64) -> io::Result<Box<dyn Scratch>> {
-    Err(io::ErrorKind::StorageFull.into())
-}
-
-fn export(
-    checkpoint: &(impl ReadAt + ?Sized),
-    size: usize,
-    sort_bytes: u64,
-    scratch: NewScratch<'_>,
-) -> Result<Vec<u8>, ExportError> {
-    let archive = Archive::open(checkpoint, size as u64)?.sorting(sort_bytes);
-    let (snapshot, mut file) = (archive.snapshot(scratch)?, Vec::new());
-    snapshot.write(&mut |ready| {
-        file.append(ready);
-        ControlFlow::Continue(())
-    })?;
-    assert_eq!(file.len() as u64, snapshot.size_bytes());
-    Ok(file)
 }
 
 fn snapshot(keyspace: &mut Keyspace) -> Vec<u8> {
-    let checkpoint = checkpoint(keyspace);
-    export(&checkpoint[..], checkpoint.len(), u64::MAX, &no_scratch).expect("whole")
+    let mut file = Vec::new();
+    let mut write = |chunk: &[u8]| std::io::Write::write_all(&mut file, chunk);
+    Exporter::write_all(keyspace, surroundings(), u64::MAX, &mut write).expect("whole");
+    file
+}
+
+/// Snapshot that is made in short steps.
+struct Saving {
+    scan: Box<SnapshotScan>,
+    exporter: Exporter,
+    file: Vec<u8>,
+    is_done: bool,
+}
+
+impl Saving {
+    fn begin(keyspace: &mut Keyspace, sort_bytes: u64) -> Saving {
+        let (scope, scan) = SnapshotScan::begin(keyspace);
+        Saving {
+            scan,
+            exporter: Exporter::new(scope, surroundings(), sort_bytes),
+            file: Vec::new(),
+            is_done: false,
+        }
+    }
+
+    fn step(&mut self, keyspace: &mut Keyspace, steps: usize) {
+        if !self.scan.is_done() {
+            if let Some(batch) = self.scan.run(keyspace, &mut Steps::new(steps)) {
+                let window = self.exporter.add(batch.expect("nothing ends it"));
+                self.scan.set_window(window);
+            }
+        } else if !self.is_done {
+            match self.exporter.advance().expect("the same in each pass") {
+                Export::Scan(window) => self.scan.repeat(window),
+                Export::Chunk(chunk) => {
+                    self.is_done = chunk.remaining_bytes == 0;
+                    assert!(self.is_done || chunk.bytes.len() % SNAPSHOT_BLOB_BYTES == 0);
+                    self.file.extend(chunk.bytes);
+                }
+            }
+        }
+    }
+}
+
+/// Returns the keys and values of a bucket.
+fn bucket(snapshot: &[u8], name: &str) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let mut items = Vec::new();
+    let file = File::open(snapshot, snapshot.len() as u64).expect("a snapshot");
+    let mut each = |key: &[u8], value: &[u8]| -> Result<(), ImportError> {
+        items.push((key.to_vec(), value.to_vec()));
+        Ok(())
+    };
+    assert!(file.bucket(name, &mut each).expect("readable"));
+    items
+}
+
+/// Returns the bucket `key` by the walk of a checkpoint.
+fn walked_versions(keyspace: &mut Keyspace) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let (mut walk, mut items) = (StateWalk::new(keyspace), Vec::new());
+    walk.run(keyspace, &mut Steps::new(usize::MAX), &mut |version| {
+        let mut record = Vec::new();
+        Record::of(&version).write(&mut record);
+        items.push((RecordKey::of(&version).to_bytes().to_vec(), record));
+        ControlFlow::Continue(())
+    });
+    items.sort();
+    items
 }
 
 /// Hashes in short slices, and in rounds of a few versions. `between` runs before each slice.
@@ -214,73 +233,85 @@ fn workload(seed: u64, compactions: &[u64]) -> Vec<Vec<Effect>> {
     entries
 }
 
-/// Goal: a snapshot is the same in little memory, with and without a temporary file, and after a restore.
+/// Goal: a snapshot has the versions of a checkpoint. It is the same in little memory, in any slices, and after a restore.
 #[test]
 fn there_and_back() {
     for (seed, compactions) in [(1, &[][..]), (2, &[50]), (3, &[20, 99]), (4, &[0, 60])] {
         let mut keyspace = keyspace(&workload(seed, compactions));
-        let (checkpoint, file) = (checkpoint(&mut keyspace), snapshot(&mut keyspace));
-        for scratch in [&no_scratch as NewScratch<'_>, &|_| {
-            Ok(Box::new(Counted::default()))
-        }] {
-            let small = export(&checkpoint[..], checkpoint.len(), 200, scratch);
-            assert!(small.expect("whole") == file, "seed {seed}");
+        let file = snapshot(&mut keyspace);
+        assert!(
+            bucket(&file, "key") == walked_versions(&mut keyspace),
+            "seed {seed}"
+        );
+        for (sort_bytes, steps) in [(0, 100), (1_000, 1), (100_000, 3)] {
+            let mut saving = Saving::begin(&mut keyspace, sort_bytes);
+            while !saving.is_done {
+                saving.step(&mut keyspace, steps);
+            }
+            assert!(saving.file == file, "seed {seed}");
         }
         let mut restored = restore(&file, keyspace.committed_index(), 0).expect("restored");
         assert!(snapshot(&mut restored) == file, "seed {seed}");
     }
 }
 
-/// Returns a compacted keyspace whose revisions are not in the order of its keys.
-fn shuffled(key_count: u64) -> Keyspace {
-    let key = |number: u64| format!("{:x}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-    let entry =
-        |first| Vec::from_iter((first..first + 100).map(|number| put(&key(number), 256, 0)));
-    let mut keyspace = keyspace(&Vec::from_iter((0..key_count).step_by(100).map(entry)));
-    let revision = keyspace.committed_revision();
-    apply(&mut keyspace, vec![Effect::Compact { revision }]);
-    keyspace
-}
-
-/// Goal: at any size above the memory for sorting, reads are large, and add up to a few times the checkpoint.
+/// Goal: values of any size fill most of the file, also across many chunks and legs.
 #[test]
-fn reads_are_large_and_linear() {
-    for key_count in [20_000, 80_000] {
-        let mut keyspace = shuffled(key_count);
-        let file = Counted {
-            bytes: checkpoint(&mut keyspace),
-            ..Counted::default()
-        };
-        let scratch = |_| {
-            Ok(Box::new(Counted {
-                reads: Rc::clone(&file.reads),
-                ..Counted::default()
-            }) as _)
-        };
-        let sorted = export(&file, file.bytes.len(), 3 << 20, &scratch).expect("whole");
-        let [count, bytes] = file.reads.get();
-        assert!(bytes / count >= 256 << 10, "{bytes} bytes in {count} reads");
-        assert!(
-            bytes > 3 * file.bytes.len() / 2 && bytes <= 3 * file.bytes.len(),
-            "{bytes} bytes"
-        );
-        assert!(sorted == snapshot(&mut keyspace));
+fn files_are_dense() {
+    for (count, value_bytes) in [(12_000, 256), (2_000, 2_100), (400, 10_000), (5, 1 << 20)] {
+        let key = |number: u64| format!("{:x}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15) % 5_000);
+        let entry = |number| vec![put(&key(number), value_bytes, 0)];
+        let mut keyspace = keyspace(&Vec::from_iter((0..count).map(entry)));
+        let file = snapshot(&mut keyspace);
+        assert!(bucket(&file, "key") == walked_versions(&mut keyspace));
+        let content_bytes = count as usize * (value_bytes + 60);
+        // An eighth of each leaf may be unused. The other buckets and the branches take a few pages.
+        let bytes_max = content_bytes * 8 / 7 + 32 * 4_096;
+        assert!(file.len() < bytes_max, "{value_bytes} B: {}", file.len());
     }
 }
 
-/// Goal: a damaged byte of the temporary file gives an error and no snapshot.
+/// Goal: four snapshots and a checkpoint each show the state of their begin, while keys and leases change and reclaim runs.
 #[test]
-fn damaged_scratch() {
-    let checkpoint = checkpoint(&mut shuffled(300));
-    for at in (0..50_000).step_by(499) {
-        let scratch = |_| {
-            Ok(Box::new(Counted {
-                damaged_at: Some(at),
-                ..Counted::default()
-            }) as _)
+fn snapshots_beside_a_checkpoint() {
+    for seed in 0..8 {
+        let mut keyspace = keyspace(&workload(seed, &[10, 70]));
+        let grant = |id, ttl_seconds| Effect::GrantLease { id, ttl_seconds };
+        apply(
+            &mut keyspace,
+            Vec::from_iter((1..300).map(|id| grant(id, id))),
+        );
+        let mut prng = Prng::from_seed(seed);
+        let mut savings: Vec<(Saving, Vec<u8>)> = Vec::new();
+        let mut step = |keyspace: &mut Keyspace| {
+            if savings.len() < 4 {
+                let expected = snapshot(keyspace);
+                savings.push((Saving::begin(keyspace, 600 << savings.len()), expected));
+            }
+            let id = 1 + prng.below(299).cast_signed();
+            apply(keyspace, vec![Effect::EndLease { id }]);
+            apply(
+                keyspace,
+                vec![grant(id, 1_000 + keyspace.committed_revision())],
+            );
+            change_keys(keyspace);
+            // Reclaim lags, so that it also works within a scan.
+            keyspace.reclaim(&mut Steps::new(1 + prng.below(120) as usize));
+            keyspace.release_retained(&mut Steps::new(100));
+            for (saving, _) in &mut savings {
+                saving.step(keyspace, 20);
+            }
+            savings.iter().all(|(saving, _)| saving.is_done)
         };
-        let result = export(&checkpoint[..], checkpoint.len(), 4_000, &scratch);
-        assert!(matches!(result, Err(ExportError::Scratch(_))), "byte {at}");
+        let quiet = checkpoint(&mut keyspace);
+        assert!(checkpoint_with(&mut keyspace, |keyspace| _ = step(keyspace)) == quiet);
+        while !step(&mut keyspace) {}
+        assert!(keyspace.tally().reclaimed > 100);
+        for (saving, expected) in savings {
+            assert!(saving.file == expected, "seed {seed}");
+        }
+        while keyspace.release_retained(&mut Steps::new(100)) {}
+        assert_eq!(keyspace.snapshot_count(), 0);
     }
 }
 
@@ -321,13 +352,7 @@ fn raised_revision() {
 
 /// Hash of the bucket `key` at a revision, by etcd's rules.
 fn etcd_hash(snapshot: &[u8], compacted: i64, wanted: i64) -> u32 {
-    let mut versions = Vec::new();
-    let file = File::open(snapshot, snapshot.len() as u64).expect("a snapshot");
-    let mut each = |key: &[u8], record: &[u8]| -> Result<(), ImportError> {
-        versions.push((key.to_vec(), record.to_vec()));
-        Ok(())
-    };
-    assert!(file.bucket("key", &mut each).expect("readable"));
+    let versions = bucket(snapshot, "key");
     let mut newest = BTreeMap::new();
     for (key, record) in &versions {
         let at = RecordKey::parse(key).expect("a revision");
@@ -397,8 +422,8 @@ fn history_hashes() {
     }
 }
 
-/// Overwrites and deletes keys, compacts, and frees what it can.
-fn churn(keyspace: &mut Keyspace) {
+/// Overwrites and deletes keys, and compacts.
+fn change_keys(keyspace: &mut Keyspace) {
     let number = keyspace.committed_revision() % 12;
     apply(
         keyspace,
@@ -410,6 +435,11 @@ fn churn(keyspace: &mut Keyspace) {
     );
     let revision = keyspace.committed_revision();
     apply(keyspace, vec![Effect::Compact { revision }]);
+}
+
+/// Also frees what it can.
+fn churn(keyspace: &mut Keyspace) {
+    change_keys(keyspace);
     while keyspace.reclaim(&mut Steps::new(1_000)) {}
 }
 
@@ -455,18 +485,4 @@ fn hash_of_everything_beside_a_checkpoint() {
         assert_eq!(hash(keyspace, Hashed::Everything, |_| {}), Ok(crc.finish()));
     });
     assert!(disturbed == checkpoint(&mut keyspace));
-}
-
-/// Goal: a checkpoint with a damaged byte gives an error and no snapshot.
-#[test]
-fn damaged_checkpoint() {
-    let good = checkpoint(&mut keyspace(&workload(9, &[50])));
-    for at in (0..good.len()).step_by(good.len() / 97) {
-        let mut bad = good.clone();
-        bad[at] ^= 1;
-        assert!(
-            export(&bad[..], bad.len(), u64::MAX, &no_scratch).is_err(),
-            "byte {at}"
-        );
-    }
 }

@@ -6,7 +6,6 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::ReadAt;
 use super::bbolt::File;
 use super::buckets::{Sink, put};
-use super::export::ExportError;
 use super::import::{ImportError, damaged};
 
 pub const BUCKET: &str = "kontikiV2";
@@ -22,12 +21,12 @@ pub fn row_key(number: u64) -> [u8; 8] {
 pub(super) struct Rows(u64);
 
 impl Rows {
-    pub(super) fn put(&mut self, row: &[u8], sink: &mut impl Sink) -> Result<(), ExportError> {
+    pub(super) fn put(&mut self, row: &[u8], sink: &mut impl Sink) {
         if self.0 == 0 {
             sink.bucket(BUCKET);
         }
         self.0 += 1;
-        put(sink, row_key(self.0 - 1), row)
+        put(sink, row_key(self.0 - 1), row);
     }
 }
 

@@ -222,10 +222,6 @@ pub fn run(config: Config) -> Result<(), ServerError> {
     let (arrivals, arrived): (Vec<_>, Vec<_>) = cpus.iter().map(|_| mailbox(ARRIVALS_MAX)).unzip();
     let stats: Vec<Arc<CoreStats>> = cpus.iter().map(|_| Arc::default()).collect();
     let mode = write_mode(&config, &log_directory);
-    let checkpoints = shards
-        .iter()
-        .map(|shard| shard.paths.checkpoints.clone())
-        .collect();
     let is_password_due = root_password::is_due(&config, &directory, &identity)?;
     let has_root_password = is_password_due || config.auth.root_password_file.is_some();
     let shared = Arc::new(Shared {
@@ -241,7 +237,6 @@ pub fn run(config: Config) -> Result<(), ServerError> {
                 process.descriptors,
                 Loads::new(&stats, &cpus),
                 &identity.prefixes,
-                checkpoints,
                 signed_tokens,
                 audit.as_ref().map(|audit| Arc::clone(&audit.log)),
             )

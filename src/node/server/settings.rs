@@ -167,7 +167,6 @@ pub(super) fn edge_config(
     descriptors: Option<u64>,
     loads: Loads,
     prefixes: &Prefixes,
-    checkpoints: Vec<PathBuf>,
     signed_tokens: Option<SignedTokens>,
     audit: Option<Arc<AuditLog>>,
 ) -> EdgeConfig {
@@ -217,7 +216,7 @@ pub(super) fn edge_config(
         signed_tokens: signed_tokens.map(Arc::new),
         bcrypt_cost: config.auth.bcrypt_cost,
         watch_notify_interval: config.watch_notify_interval,
-        backups: Backups::new(checkpoints, prefixes.texts()),
+        backups: Backups::default(),
         prefixes: prefixes.clone(),
         migration_source: None,
     }

@@ -126,21 +126,11 @@ fn unknown_bytes() -> Option<u64> {
 /// Returns the sum of all bytes that the calling thread has allocated, and of those that it has freed.
 #[must_use]
 pub fn thread_turnover_bytes() -> u64 {
-    thread_counters().iter().sum()
-}
-
-/// Returns the bytes that the calling thread has allocated, less those that it has freed.
-pub fn thread_balance_bytes() -> u64 {
-    let [allocated, freed] = thread_counters();
-    allocated.saturating_sub(freed)
-}
-
-fn thread_counters() -> [u64; 2] {
     thread_local! {
         static COUNTERS: [Option<thread::ThreadLocal<u64>>; 2] =
             [thread::allocatedp::read().ok(), thread::deallocatedp::read().ok()];
     }
-    COUNTERS.with(|counters| counters.map(|counter| counter.map_or(0, thread::ThreadLocal::get)))
+    COUNTERS.with(|counters| counters.iter().flatten().map(|counter| counter.get()).sum())
 }
 
 /// Takes the page faults of this thread's next allocations now. The allocator reuses freed pages before it takes new ones.

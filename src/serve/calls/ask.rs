@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::Poll;
+use std::time::Duration;
 
 use kontiki_engine::base::ShardId;
 use kontiki_engine::base::limits::LARGE_WRITE_BYTES;
@@ -54,6 +55,16 @@ impl ShardClient {
         shard: ShardId,
         request: Request,
     ) -> Result<(Header, Response), Refusal> {
+        let time_max = self.edge.config.request_timeout;
+        self.ask_shard_within(shard, request, time_max).await
+    }
+
+    pub(crate) async fn ask_shard_within(
+        &self,
+        shard: ShardId,
+        request: Request,
+        time_max: Duration,
+    ) -> Result<(Header, Response), Refusal> {
         let number = self.last.get().wrapping_add(1);
         self.last.set(number);
         let ticket = self.session.ticket(number);
@@ -62,7 +73,7 @@ impl ShardClient {
             interest: None,
             group: Groups::of(self.source.address, None).number(),
             ticket,
-            deadline: self.edge.clock.now() + self.edge.config.request_timeout,
+            deadline: self.edge.clock.now() + time_max,
             caller: self.caller.clone(),
             request,
         };

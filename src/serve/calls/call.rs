@@ -9,16 +9,13 @@ use kontiki_engine::keyspace::request::RangeRequest;
 use kontiki_engine::shard::LeaderLoss;
 use kontiki_engine::shard::event::{Caller, Request};
 use kontiki_engine::shard::renewal_stream::RenewalStream;
-use kontiki_etcd::api::maintenance::SnapshotRequest;
 use kontiki_etcd::api::method::{Method, Recipe, Shape};
-use kontiki_runtime::io::mailbox::Receiver;
 use kontiki_stalls::Stages;
 
-use super::backups::{Output, Running};
 use super::large::LargeResponse;
 use super::recipes::Handle;
+use crate::budget::Share;
 use crate::budget::stall::StallClock;
-use crate::budget::{Held, Share};
 use crate::limits::EDGE_CALL_BYTES;
 use crate::wire::grpc::{Assembler, Head, RequestFields, Token};
 
@@ -178,8 +175,6 @@ pub(super) enum State {
     KeepAlives(Box<KeepAlives>),
     /// The end of a recipe. It may send messages before.
     Recipe(Box<RecipeCall>),
-    /// A checkpoint, and then the messages that a thread makes of it.
-    Backup(Box<BackupCall>),
     /// The source of a migration, through the relay.
     Passed(Box<(Assembler, Body)>),
     /// The shard's response, after the client has cancelled the call.
@@ -192,10 +187,8 @@ pub(super) enum Question {
     Unary(Request),
     /// For a streamed read.
     Pages(RangeRequest),
-    /// For a lock or an election.
+    /// For a lock, an election, a hash or a snapshot.
     Recipe(Recipe),
-    /// For a snapshot.
-    Backup(SnapshotRequest),
 }
 
 /// Call that waits for memory.
@@ -242,19 +235,6 @@ pub(super) struct RecipeCall {
     pub(super) recipe_held: (Share, u64),
     /// Set once the client has cancelled the call, while the recipe cleans up.
     pub(super) is_cancelled: bool,
-}
-
-/// Snapshot.
-pub(super) struct BackupCall {
-    pub(super) request: SnapshotRequest,
-    /// Its place among the backups of the member, until the thread has it.
-    pub(super) running: Option<Running>,
-    /// Messages of the thread. None while the shard was asked for a checkpoint.
-    pub(super) messages: Option<Receiver<Output>>,
-    /// Peak memory of the thread.
-    pub(super) sorting: Held,
-    /// Message that the client has not got.
-    pub(super) body: Body,
 }
 
 /// Rest of a response's message.

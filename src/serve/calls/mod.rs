@@ -8,7 +8,7 @@
 //! watches    streams of events
 //! recipes    locks, elections and logins, with the requests that clients have    -> ask
 //! large      responses that are made as fast as their client reads               -> ask
-//! backups    snapshots, made by a thread
+//! backups    limits of snapshots and hashes
 //! relay      during a migration: calls for the source cluster                    -> ask
 //! edge       state that the clients of a core share                              -> config, connections, callers
 //! ```

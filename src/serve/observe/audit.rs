@@ -182,7 +182,7 @@ impl PassedLine {
                 Kind::Login
             }
             _ if method.changes_users() => Kind::Admin,
-            Some(Call::Snapshot(_) | Call::Recipe(Recipe::Hash(_))) => Kind::Admin,
+            Some(Call::Recipe(Recipe::Snapshot(_) | Recipe::Hash(_))) => Kind::Admin,
             Some(Call::KeepAlive(_)) => Kind::Renewal,
             Some(Call::Recipe(Recipe::Leader(_) | Recipe::Observe(_) | Recipe::V2Tree(_))) => {
                 Kind::Read
@@ -263,7 +263,10 @@ fn kind(request: &Request) -> Option<Kind> {
         },
         Request::Read(ReadRequest::Auth(AuthQuery::Password(_))) => return None,
         Request::Local(
-            LocalRequest::MoveLeader(_) | LocalRequest::Checkpoint | LocalRequest::RequireRoot,
+            LocalRequest::MoveLeader(_)
+            | LocalRequest::Snapshot
+            | LocalRequest::Checkpoint
+            | LocalRequest::RequireRoot,
         ) => Kind::Admin,
         Request::Read(_) | Request::Local(_) => Kind::Read,
     })

@@ -508,6 +508,7 @@ fn wrote(response: &Response) -> Option<bool> {
         | Response::MembersChanged(_)
         | Response::LeaderMoved
         | Response::Changes(_)
+        | Response::Snapshot(_)
         | Response::Checkpoint(_)
         | Response::Auth(_)
         | Response::Permitted

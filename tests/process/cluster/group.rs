@@ -148,7 +148,13 @@ impl Group {
         }
     }
 
-    /// Saves a snapshot of a member, for which it writes a checkpoint. Returns the file.
+    /// Makes a member write a checkpoint of its root shard.
+    pub(crate) fn checkpoint(&self, member: usize) {
+        self.ctl(member, "defrag --checkpoint --command-timeout=10m")
+            .expect("a checkpoint");
+    }
+
+    /// Saves a snapshot of a member. Returns the file.
     pub(crate) fn snapshot(&self, member: usize) -> PathBuf {
         let file = self.home().join("snapshot");
         self.ctl(member, &format!("snapshot save {}", file.display()))

@@ -385,7 +385,7 @@ fn running_member_notices_lost_files() {
     // The member may be creating a file.
     eventually(|| fs::remove_dir_all(&data).is_ok());
     let said = explain("deleted");
-    assert!(said.contains("shard-N/checkpoints"), "{said}");
+    assert!(said.contains("Run `kontiki backup`"), "{said}");
     for write in ["put k lost", "put p/k lost", "del k", "lease grant 9"] {
         let said = group.ctl(0, &format!("{ROOT} {write}")).expect_err(write);
         assert!(said.contains("it accepts no writes"), "{said}");
@@ -397,11 +397,6 @@ fn running_member_notices_lost_files() {
     );
     let saved = group.home().join("saved");
     let save = format!("{ROOT} backup {}", saved.display());
-    let said = group.ctl(0, &save).expect_err("no checkpoint");
-    assert!(said.contains("keep it running"), "{said}");
-    for shard in ["shard-0", "shard-1"] {
-        fs::create_dir_all(data.join(shard).join("checkpoints")).expect("made");
-    }
     group.ctl(0, &save).expect("a backup");
     group.kill(0);
     restore_anew(&group, 0, &saved);
@@ -441,7 +436,6 @@ fn deleted_member_of_a_cluster() {
         said.contains("it has no leader") && !said.contains("--force-new-cluster"),
         "{said}"
     );
-    fs::create_dir_all(data.join("shard-0/checkpoints")).expect("made");
     let saved = group.home().join("saved.db");
     let save = format!("{ROOT} snapshot save {}", saved.display());
     group.ctl(old, &save).expect("a snapshot");

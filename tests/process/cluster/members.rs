@@ -378,8 +378,7 @@ fn last_member_loses_its_log() {
     let mut group = Group::prepare("last", 2, &["--strict-reconfig-check=false"]);
     group.start_missing();
     let (leader, _) = block_on(group.leader());
-    let saved = format!("snapshot save {}", group.home().join("saved").display());
-    group.ctl(leader, &saved).expect("a checkpoint");
+    group.checkpoint(leader);
     let data = group.options[leader].data_dir.clone();
     let removal = format!("member remove {:x}", group.id_of(1 - leader));
     group.ctl(leader, &removal).expect("removed");

@@ -240,13 +240,13 @@ fn follower_held_two_states() {
             .await
             .expect("it has the data");
         // Its next start loads a checkpoint.
-        group.snapshot(late);
+        group.checkpoint(late);
         group.kill(late);
         // The leader releases a whole segment of the log that the follower lacks.
         grow_log(&client).await;
         // On a busy machine, the leadership may have moved.
         for (member, _) in group.running() {
-            group.snapshot(member);
+            group.checkpoint(member);
         }
         group.options[late].extra.push(scale.budget_flag());
         group.start_missing();
@@ -311,6 +311,7 @@ fn slow_maintenance_needs_fixed_memory() {
         grow_log(&client).await;
         let home = group.home().to_owned();
         let save = |number: usize| format!("snapshot save {}/{number}", home.display());
+        group.checkpoint(leader);
         at_once(&group, leader, &save);
         fits &= check(&group, leader, "a checkpoint and four snapshots");
         at_once(&group, leader, &|_| HASH.to_owned());

@@ -96,7 +96,7 @@ impl Bed {
 
     /// Makes the first member write a checkpoint, and makes that unreadable. Returns its index.
     fn break_checkpoint(&self) -> Index {
-        self.group.snapshot(0);
+        self.group.checkpoint(0);
         let found = checkpoints_in(&self.file("shard-0/checkpoints")).expect("listed");
         self.disk.break_page(&found[0].2, 0, Fault::Remapped);
         found[0].0
@@ -211,7 +211,7 @@ fn outage_at_every_member() {
 #[ignore = "needs root; tools/test system runs it"]
 fn endless_outage_changes_nothing() {
     let mut bed = Bed::start(3);
-    bed.group.snapshot(0);
+    bed.group.checkpoint(0);
     bed.group.kill(0);
     let checkpoints = bed.file("shard-0/checkpoints");
     let found = checkpoints_in(&checkpoints).expect("listed");
@@ -421,7 +421,7 @@ fn scrubbed() {
 fn other_errors_are_no_damage() {
     let mut group = Group::prepare("other-errors", 1, &[]);
     group.start_missing();
-    group.snapshot(0);
+    group.checkpoint(0);
     group.kill(0);
     // The thread that reads the checkpoint gets no stack.
     let output = Command::new(program())

@@ -6,7 +6,6 @@ use kontiki_harness::messages::*;
 
 use super::group::{Group, put};
 
-/// Their values exceed a snapshot's memory for sorting several times.
 const KEY_COUNT: usize = 10_000;
 const VALUE_BYTES: usize = 3_000;
 
@@ -38,7 +37,7 @@ fn compacted(name: &str) -> Group {
     group
 }
 
-/// Returns a count of the member's process: `rchar` and `wchar` are the bytes of its read and write calls.
+/// Returns a count of the member's process: `rchar` is the bytes of its read calls, `write_bytes` those for the disk.
 fn count(group: &Group, name: &str) -> usize {
     let pid = group.servers[0].as_ref().expect("it runs").pid();
     let counts = std::fs::read_to_string(format!("/proc/{pid}/io")).expect("the kernel counts");
@@ -52,32 +51,20 @@ fn hash(group: &Group, words: &str) -> String {
     rest.chars().take_while(char::is_ascii_digit).collect()
 }
 
-/// Goal: a hash neither reads nor writes the state on the disk. A snapshot that sorts on the disk has the same hash.
+/// Goal: neither a hash nor a snapshot reads or writes the state on the disk, and both have the same hash.
 #[test]
-fn hash_reads_memory() {
-    let group = compacted("hash-in-memory");
-    let traffic = || count(&group, "rchar") + count(&group, "wchar");
+fn hash_and_snapshot_read_memory() {
+    let group = compacted("in-memory");
+    let traffic = || count(&group, "rchar") + count(&group, "write_bytes");
     let directory = group.options[0].data_dir.join("shard-0/checkpoints");
     let checkpoints = || checkpoints_in(&directory).expect("listed").len();
     let before = (traffic(), checkpoints());
     let served = hash(&group, "endpoint hashkv -w json --command-timeout=10m");
+    let file = group.snapshot(0);
     assert!(traffic() - before.0 < KEY_COUNT * VALUE_BYTES / 20);
     assert_eq!(checkpoints(), before.1);
-
-    let file = group.snapshot(0);
     assert_eq!(
         hash(&group, &format!("hashkv {} -w json", file.display())),
         served
     );
-}
-
-/// Goal: a snapshot reads at most four times its checkpoint, though the state exceeds its memory for sorting.
-#[test]
-fn snapshot_reads_little() {
-    let group = compacted("linear-snapshot");
-    let before = count(&group, "rchar");
-    group.snapshot(0);
-    let read = count(&group, "rchar") - before;
-    let state = KEY_COUNT * VALUE_BYTES;
-    assert!((state..4 * state).contains(&read), "{read} bytes");
 }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use kontiki_client::{Client, now};
 use kontiki_datadir::{directory, identity};
+use kontiki_etcd::api::maintenance::DefragmentRequest;
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::pb::etcdserverpb::alarm_request::AlarmAction;
 use kontiki_etcd::api::pb::etcdserverpb::downgrade_request::DowngradeAction;
@@ -26,6 +27,9 @@ pub(crate) struct Defrag {
     /// All members of the cluster
     #[arg(long)]
     cluster: bool,
+    /// Write a checkpoint of the root shard, for tests and measurements
+    #[arg(long, hide = true)]
+    checkpoint: bool,
     #[arg(long, hide = true)]
     data_dir: Option<PathBuf>,
 }
@@ -76,7 +80,9 @@ impl Defrag {
         // In turn, because a member of etcd serves nothing meanwhile.
         for mut member in client.split(self.cluster)? {
             let begin = now();
-            let response = member.call(&pb::DefragmentRequest {});
+            let response = member.call(&DefragmentRequest {
+                writes_checkpoint: self.checkpoint,
+            });
             let subject = format!(
                 "etcd member[{}]. took {}",
                 member.endpoint(),

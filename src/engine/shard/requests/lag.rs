@@ -13,7 +13,7 @@ use super::pending::RequestKey;
 use crate::base::{Index, Instant};
 use crate::keyspace::version_scan::ScanRequest;
 use crate::shard::Shard;
-use crate::shard::event::{Caller, ReadRequest};
+use crate::shard::event::{Caller, LocalRequest, ReadRequest};
 
 /// Requests that wait, in the order of their arrival. They count towards the limit of waiting reads.
 #[derive(Default)]
@@ -29,7 +29,7 @@ struct Waiting {
 
 pub(super) enum Delayed {
     Read(ReadRequest),
-    Backup,
+    Backup(LocalRequest),
 }
 
 impl DelayedReads {
@@ -92,7 +92,7 @@ impl Shard {
     fn start_delayed(&mut self, key: RequestKey, caller: Caller, request: Delayed) {
         match request {
             Delayed::Read(read) => self.requests.reads.start(key, caller, read),
-            Delayed::Backup => self.start_backup(key, caller),
+            Delayed::Backup(request) => self.start_backup(key, caller, request),
         }
     }
 }

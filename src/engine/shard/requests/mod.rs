@@ -44,7 +44,6 @@ use self::waiters::{Teller, Waiter, Waiters};
 use self::write_rounds::WriteRounds;
 use self::writes::{QueuedWrite, Writes};
 use super::activity::{Kind, Work};
-use super::event::Caller;
 use super::state::evaluate::WriteJob;
 use crate::base::limits::SHARD_SENT_RESPONSE_BYTES_MAX;
 use crate::base::limits::WHOLE_STATE_TIME_MAX;
@@ -80,8 +79,8 @@ pub(crate) struct Requests {
     pub(crate) waiters: Waiters,
     /// Responses to compactions that wait until the space below this revision is free.
     pub(crate) physical: Vec<(i64, Waiter)>,
-    /// Requests that wait for a checkpoint with everything up to an index.
-    pub(crate) backups: Vec<(Index, RequestKey, Caller)>,
+    /// Requests that wait for a snapshot or a checkpoint.
+    pub(crate) backups: Vec<backups::WaitingBackup>,
     /// Responses that leave at the end of this event.
     pub(crate) outgoing: Vec<Outgoing>,
 }
@@ -148,6 +147,9 @@ impl Requests {
         for (_, waiter) in &self.physical {
             self.pending.allow(waiter.key, WHOLE_STATE_TIME_MAX);
         }
+        for backup in &self.backups {
+            self.pending.allow(backup.key, WHOLE_STATE_TIME_MAX);
+        }
         let late = self.pending.expire(now);
         let is_pending = |key: RequestKey| self.pending.contains(key);
         self.forwards.retain(now, is_pending);
@@ -160,7 +162,7 @@ impl Requests {
             self.lagging.retain(is_pending);
             self.waiters.retain(is_pending);
             self.physical.retain(|(_, waiter)| is_pending(waiter.key));
-            self.backups.retain(|(_, key, _)| is_pending(*key));
+            self.backups.retain(|backup| is_pending(backup.key));
         }
         late
     }

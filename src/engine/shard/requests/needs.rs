@@ -85,6 +85,7 @@ pub(crate) fn of_local(request: LocalRequest, check: Check<'_>) -> Verdict {
         | LocalRequest::Shards
         | LocalRequest::User => Need::AnyUser,
         LocalRequest::MoveLeader(_)
+        | LocalRequest::Snapshot
         | LocalRequest::Checkpoint
         | LocalRequest::RequireRoot
         | LocalRequest::Figures => Need::Root,

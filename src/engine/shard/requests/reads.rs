@@ -26,6 +26,7 @@ use crate::keyspace::prefetch::PREFETCH_KEYS_MAX;
 use crate::keyspace::range::RangeJob;
 use crate::keyspace::request::{KeyspaceError, RangeRequest, RequestOp, TxnRequest};
 use crate::keyspace::revision::View;
+use crate::keyspace::snapshot_scan::SnapshotScan;
 use crate::keyspace::steps::Steps;
 use crate::keyspace::txn::PlanJob;
 use crate::keyspace::v2::ReadKind;
@@ -39,6 +40,8 @@ use crate::shard::state::evaluate;
 
 /// Steps one long read may take before the next one has its turn.
 const READ_SLICE_STEPS: usize = SLICE_STEPS_MAX / 8;
+/// The same for a snapshot, whose steps are short: it reads no value, and searches no key.
+const SNAPSHOT_SLICE_STEPS: usize = SLICE_STEPS_MAX / 2;
 /// Steps of taking a read up and answering it, beside its walk.
 const READ_STEPS: usize = 2;
 
@@ -77,6 +80,7 @@ enum Job {
     Range(RangeJob),
     Cursor(CursorJob),
     Versions(ScanJob),
+    Snapshot(Box<SnapshotScan>),
     Plan(PlanJob),
     Txn(ApplyJob),
     Changes(ChangesJob),
@@ -316,6 +320,7 @@ impl Shard {
                 return self.finish(key, begun.map(Response::Versions).map_err(Refusal::from));
             }
             ReadRequest::Versions(ScanRequest::Next(scan)) => Ok(Job::Versions(ScanJob::new(scan))),
+            ReadRequest::Versions(ScanRequest::Snapshot(scan)) => Ok(Job::Snapshot(scan)),
             ReadRequest::MayRevoke(_) => return self.finish(key, Ok(Response::Permitted)),
             ReadRequest::Root(question) => {
                 let view = self.root_view(*question, steps);
@@ -363,7 +368,10 @@ impl Shard {
     /// Gives one read a slice, and puts it at the end of the line when it is not finished.
     fn run_read(&mut self, running: Running, steps: &mut Steps) {
         let Running { key, mut job } = running;
-        let mut slice = steps.part(READ_SLICE_STEPS);
+        let mut slice = steps.part(match job {
+            Job::Snapshot(_) => SNAPSHOT_SLICE_STEPS,
+            _ => READ_SLICE_STEPS,
+        });
         let done = match &mut job {
             Job::Range(range) => range
                 .run(&self.state.keyspace, &mut slice)
@@ -378,6 +386,12 @@ impl Shard {
                     self.state.keyspace.committed_revision(),
                     next.map(Response::Versions).map_err(cursor_error),
                 )
+            }),
+            Job::Snapshot(scan) => scan.run(&mut self.state.keyspace, &mut slice).map(|batch| {
+                let next = batch.map(|batch| Box::new(ScanResponse::Snapshot(batch, scan.clone())));
+                // The snapshot's handle has the reason.
+                let next = next.map(Response::Versions).map_err(|_| Refusal::Stopped);
+                (self.state.keyspace.committed_revision(), next)
             }),
             Job::Plan(plan) => match plan.run(&mut self.state.keyspace, &mut slice) {
                 None => None,

@@ -127,7 +127,7 @@ impl Heap {
 }
 
 impl Shard {
-    /// Returns whether applies wait for a pass. A leader holds only new writes, because renewals wait for its applies.
+    /// Returns whether applies wait for memory. A leader holds only new writes, because renewals wait for its applies.
     #[inline]
     pub(in crate::shard) fn holds_applies(&self) -> bool {
         self.state.holds_writes() && self.raft.role() != Role::Leader
@@ -140,7 +140,7 @@ impl Shard {
         }
         let (state, budget) = (&mut self.state, self.settings.memory_budget_bytes);
         let had_pass = state.heap.has_pass();
-        self.counts.heap_delays += u64::from(state.holds_writes());
+        self.counts.heap_delays += u64::from(state.heap.holds_writes(&state.keyspace));
         let effects = state.heap.measured(usage, &state.keyspace, budget, now);
         self.counts.heap_passes += u64::from(effects.has_pass && !had_pass);
         effects

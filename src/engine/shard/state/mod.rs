@@ -39,6 +39,8 @@ pub(crate) struct State {
     /// Whether compaction left versions that could be freed now, or the heap is being defragmented.
     pub(crate) reclaiming: bool,
     pub(crate) heap: Heap,
+    /// Whether writes wait for the memory that snapshots retain.
+    pub(crate) awaits_snapshots: bool,
 }
 
 impl State {
@@ -71,13 +73,16 @@ impl State {
 
     /// Frees what compaction gave up, and then defragments the heap, for what is left of the slice.
     pub(crate) fn reclaim(&mut self, steps: &mut Steps) {
-        self.reclaiming = self.keyspace.v2_mut().reclaim(steps) | self.keyspace.reclaim(steps)
-            || self.heap.relocate(&mut self.keyspace, steps);
+        let is_releasing =
+            self.keyspace.snapshot_count() > 0 && self.keyspace.release_retained(steps);
+        self.reclaiming =
+            is_releasing | self.keyspace.v2_mut().reclaim(steps) | self.keyspace.reclaim(steps)
+                || self.heap.relocate(&mut self.keyspace, steps);
     }
 
     #[inline]
     pub(crate) fn holds_writes(&self) -> bool {
-        self.heap.holds_writes(&self.keyspace)
+        self.awaits_snapshots || self.heap.holds_writes(&self.keyspace)
     }
 
     /// Shows everything up to `index` to readers.
@@ -108,6 +113,7 @@ impl State {
     /// Goes on from `state`, which a checkpoint holds. Returns the keyspace that it replaces.
     pub(crate) fn install(&mut self, state: State) -> Keyspace {
         let mut before = std::mem::replace(self, state);
+        before.keyspace.end_snapshots();
         self.cluster.replaces(&before.cluster);
         if before.keyspace.shares_leases() {
             self.keyspace.share_leases();

@@ -40,7 +40,7 @@ pub enum WriteWait {
     Announcement,
     /// Writes gather to share the next commit.
     Round,
-    /// Writes would outrun the defragmentation of the heap.
+    /// Writes would outrun the defragmentation of the heap, or need the memory that snapshots retain.
     Heap,
     /// An earlier write or entry needs another slice.
     Earlier,

@@ -3,11 +3,15 @@
 //! Readers never cause a rejection. The memory of clients is not part of the measured memory, and cursors that keep
 //! compacted versions are ended when a limit is reached. While such versions are being freed, the limits are a little
 //! higher. The budgets of followers count too: see `group::budgets`.
+//!
+//! The versions that snapshots retain count towards no limit. If they fill the budget, writes wait, and then those snapshots end.
 
 use std::time::Duration;
 
 use crate::base::Instant;
-use crate::base::limits::{RECLAIM_HEADROOM_DIVISOR, SPACE_WARNING_PERCENT};
+use crate::base::limits::{
+    RECLAIM_HEADROOM_DIVISOR, SNAPSHOT_RETAINED_DIVISOR, SPACE_WARNING_PERCENT,
+};
 use crate::keyspace::Keyspace;
 use crate::raft::Role;
 use crate::shard::Shard;
@@ -31,13 +35,15 @@ const DELETION_HEADROOM_DIVISOR: u64 = 6;
 pub(crate) struct Memory {
     /// Last measurement, without the memory of clients.
     measured_bytes: u64,
-    /// Size of the keyspace at that time.
+    /// Size of the keyspace at that time, with the versions that snapshots retained.
     keyspace_bytes: u64,
     /// Time of the last rejected write. Cleared when a write is accepted, when the memory is well below the budget, and when
     /// this member no longer leads.
     exhausted_at: Option<Instant>,
     /// Whether only the followers lacked room for that write.
     is_for_followers: bool,
+    /// Time from which the present wait of writes is not yet charged to the snapshots.
+    snapshot_wait_since: Option<Instant>,
     /// Times of the last reports: of a rejected write, ended cursors, a near limit, and an exceeded budget.
     rejected_at: Option<Instant>,
     ended_at: Option<Instant>,
@@ -46,7 +52,7 @@ pub(crate) struct Memory {
 }
 
 impl Memory {
-    /// Returns the last measurement, corrected by the change of the keyspace since then.
+    /// Returns the last measurement, corrected by the change of the keyspace since then, without retained versions.
     pub(in crate::shard) fn allocated_bytes(&self, keyspace: &Keyspace) -> u64 {
         (self.measured_bytes + keyspace.size_bytes()).saturating_sub(self.keyspace_bytes)
     }
@@ -97,7 +103,8 @@ impl Shard {
         let (memory, keyspace) = (&mut self.storage.memory, &self.state.keyspace);
         // A tick may repeat the last measurement. The keyspace's growth since then must still count.
         if used_bytes != memory.measured_bytes || used_bytes == 0 {
-            (memory.measured_bytes, memory.keyspace_bytes) = (used_bytes, keyspace.size_bytes());
+            memory.measured_bytes = used_bytes;
+            memory.keyspace_bytes = keyspace.size_bytes() + keyspace.retained_bytes();
         }
         let is_well_below =
             |bytes: u64, limit: u64| bytes < limit - limit / RECLAIM_HEADROOM_DIVISOR;
@@ -195,6 +202,29 @@ impl Shard {
             }
         }
         Err(Refusal::NoSpace)
+    }
+
+    /// Holds writes while the versions that snapshots retain fill the budget, and ends those snapshots after a short wait.
+    #[cold]
+    pub(in crate::shard) fn limit_snapshots(&mut self, now: Instant) {
+        let budget_bytes = self.settings.memory_budget_bytes;
+        let allowed_bytes = budget_bytes / SNAPSHOT_RETAINED_DIVISOR;
+        let used_bytes = self.memory_used_bytes() + self.state.keyspace.retained_bytes();
+        // The member's other shards take these versions for data, so they must be freed before the budget is reached.
+        // Under the alarm no write needs their memory.
+        let is_full = used_bytes >= budget_bytes - 2 * allowed_bytes
+            && !self.state.cluster.in_force(AlarmKind::NoSpace);
+        let since = self.storage.memory.snapshot_wait_since;
+        let waited = since.map_or(Duration::ZERO, |since| now.since(since));
+        let state = &mut self.state;
+        state.awaits_snapshots =
+            is_full && state.keyspace.wait_for_snapshots(allowed_bytes, waited);
+        let has_writes = match self.raft.role() {
+            Role::Leader => !self.requests.writes.is_empty(),
+            _ => state.applier.has_work(),
+        };
+        self.storage.memory.snapshot_wait_since =
+            (state.awaits_snapshots && has_writes).then_some(now);
     }
 
     /// Ends the cursors that keep compacted versions, if the quota or the budget is reached.

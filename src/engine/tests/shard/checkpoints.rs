@@ -9,8 +9,8 @@ use kontiki_engine::base::limits::CHECKPOINT_RETRY_SECONDS;
 use kontiki_engine::shard::Settings;
 use kontiki_engine::shard::checkpoints::CheckpointLimits;
 use kontiki_engine::shard::event::{
-    AlarmKind, AlarmRequest, BackupSource, Event, LocalRequest, ReadRequest, Refusal, Request,
-    Response, WriteRequest,
+    AlarmKind, AlarmRequest, Event, LocalRequest, ReadRequest, Refusal, Request, Response,
+    WriteRequest,
 };
 
 use super::driver::{Disk, Driver, SEGMENT_SIZE_BYTES, put, random_value, settings};
@@ -72,21 +72,21 @@ fn damaged_checkpoint_is_written_anew() {
     assert_eq!(driver.crash().contents(), before);
 }
 
-/// Goal: a backup gets a checkpoint with everything that was committed when it came, and the last one if that has it. A
+/// Goal: a request gets a checkpoint with everything that was committed when it came, and the last one if that has it. A
 /// member that stops keeps none waiting.
 #[test]
-fn checkpoint_for_a_backup() {
+fn checkpoint_on_request() {
     let mut driver = Driver::start(Disk::default(), small());
     let back_up = |driver: &mut Driver| {
         write(driver, "a", 10);
         let committed = driver.shard.keyspace().committed_index();
         let (_, answer) = driver.call(Request::from(LocalRequest::Checkpoint));
-        let Ok(Response::Checkpoint(BackupSource { index, .. })) = answer else {
+        let Ok(Response::Checkpoint(index)) = answer else {
             panic!("{answer:?}");
         };
         assert!(index >= committed);
         let (_, again) = driver.call(Request::from(LocalRequest::Checkpoint));
-        assert!(matches!(again, Ok(Response::Checkpoint(same)) if same.index == index));
+        assert!(matches!(again, Ok(Response::Checkpoint(same)) if same == index));
         index
     };
     let first = back_up(&mut driver);
@@ -101,9 +101,9 @@ fn checkpoint_for_a_backup() {
     );
 }
 
-/// Goal: a backup fails when its checkpoint cannot be written, and succeeds once there is room. It once waited for an hour.
+/// Goal: a request fails when its checkpoint cannot be written, and succeeds once there is room. It once waited for an hour.
 #[test]
-fn backup_on_a_full_disk() {
+fn request_on_a_full_disk() {
     let mut driver = Driver::start(Disk::default(), small());
     write(&mut driver, "a", 10);
     driver.checkpoint_space = false;
@@ -385,7 +385,7 @@ fn failed_repair_is_retried() {
         settings.checkpoints.payload_bytes_min = u64::MAX;
         let mut driver = Driver::start(Disk::default(), settings);
         let (_, backup) = driver.call(Request::from(LocalRequest::Checkpoint));
-        let Ok(Response::Checkpoint(BackupSource { index: old, .. })) = backup else {
+        let Ok(Response::Checkpoint(old)) = backup else {
             panic!("{backup:?}");
         };
         while driver.shard.log().sealed_segments().is_empty() {

@@ -26,7 +26,7 @@ pub(crate) const LIMITS: CheckpointLimits = CheckpointLimits {
     grows_with_state: false,
 };
 /// No received state fits beside the old one.
-const TIGHT_LIMITS: CheckpointLimits = CheckpointLimits {
+pub(crate) const TIGHT_LIMITS: CheckpointLimits = CheckpointLimits {
     states_bytes_max: 0,
     ..LIMITS
 };
@@ -39,7 +39,7 @@ fn far_behind() -> (Group, MemberId) {
     far_behind_with(LIMITS)
 }
 
-fn far_behind_with(limits: CheckpointLimits) -> (Group, MemberId) {
+pub(crate) fn far_behind_with(limits: CheckpointLimits) -> (Group, MemberId) {
     let mut group = Group::start_with(3, 0, limits);
     let late = group.followers()[0];
     let leader = group.leader();

@@ -32,6 +32,7 @@ mod reclaim;
 mod renewals;
 mod responses;
 mod resumption;
+mod snapshots;
 mod space;
 mod stall;
 mod timeouts;

@@ -265,10 +265,10 @@ fn watch_from_now() -> Request {
     }))
 }
 
-/// Goal: a serializable read, a new watch and a hash at the leader see a write to which a follower has responded.
+/// Goal: a serializable read, a new watch and a snapshot at the leader see a write to which a follower has responded.
 #[test]
 fn leader_shows_what_a_follower_has_acknowledged() {
-    for request in [get(true), watch_from_now(), LocalRequest::Checkpoint.into()] {
+    for request in [get(true), watch_from_now(), LocalRequest::Snapshot.into()] {
         let (mut cluster, leader, _) = follower_ahead();
         let call = cluster.group.ask(leader, request);
         cluster.heal();

@@ -17,6 +17,10 @@ use super::{
 
 const FREELIST_PAGE: u64 = 2;
 const FIRST_PAGE: u64 = 3;
+/// Size from which a leaf takes nothing more. A value of this size has a leaf of its own.
+const LARGE_BYTES: usize = 8 * PAGE_BYTES;
+/// Part of a leaf that may stay unused. Otherwise it grows by further pages: values of 2.1 KB would fill half of each.
+const UNUSED_DIVISOR: usize = 8;
 
 /// Root and size of a file, known once its content was measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,6 +59,8 @@ struct Page {
     /// Keys and values; empty while measuring.
     data: Vec<u8>,
     data_bytes: usize,
+    /// Whether its large value went straight to the output.
+    is_written: bool,
 }
 
 struct Element {
@@ -75,10 +81,44 @@ impl Page {
         PAGE_HEADER_BYTES + self.elements.len() * ELEMENT_BYTES + self.data_bytes
     }
 
+    /// Returns whether a further element with this much data belongs into the next page.
+    #[inline]
+    fn is_full(&self, level: usize, data_bytes: usize) -> bool {
+        let (size, added) = (self.size_bytes(), ELEMENT_BYTES + data_bytes);
+        if level > 0 {
+            // A branch takes two keys of any length, or the levels would never get narrower.
+            return size + added > PAGE_BYTES && self.elements.len() > 1;
+        }
+        let unused = size.next_multiple_of(PAGE_BYTES) - size;
+        let is_dense = unused < added && unused <= (size + unused) / UNUSED_DIVISOR;
+        (is_dense || size.max(added) >= LARGE_BYTES) && !self.elements.is_empty()
+    }
+
+    /// Appends the page. `data` appends its keys and values.
+    fn write(&self, number: u64, kind: u16, into: &mut Vec<u8>, data: impl FnOnce(&mut Vec<u8>)) {
+        let (begin, pages) = (into.len(), self.size_bytes().div_ceil(PAGE_BYTES));
+        let count = u16::try_from(self.elements.len()).expect("few elements fit into a page");
+        let overflow = u32::try_from(pages - 1).expect("values are far smaller than 16 TiB");
+        let mut header = [0; PAGE_HEADER_BYTES];
+        put(&mut header, PAGE_NUMBER_OFFSET, &number.to_le_bytes());
+        put(&mut header, PAGE_KIND_OFFSET, &kind.to_le_bytes());
+        put(&mut header, PAGE_COUNT_OFFSET, &count.to_le_bytes());
+        put(&mut header, PAGE_OVERFLOW_OFFSET, &overflow.to_le_bytes());
+        into.reserve(pages * PAGE_BYTES);
+        into.extend_from_slice(&header);
+        for (element, after) in self.elements.iter().zip((1..=self.elements.len()).rev()) {
+            into.extend_from_slice(&element.to_bytes(after * ELEMENT_BYTES + element.begin));
+        }
+        data(into);
+        into.resize(begin + pages * PAGE_BYTES, 0);
+    }
+
     /// Adds an element. Its value, if it has one, is appended to the data by the caller.
+    #[inline]
     fn push(&mut self, key: &[u8], content: Content, is_measuring: bool) {
         if self.elements.is_empty() {
-            self.first_key = key.to_vec();
+            self.first_key.clear();
+            self.first_key.extend_from_slice(key);
         }
         let begin = self.data_bytes;
         self.data_bytes += key.len();
@@ -140,9 +180,11 @@ impl Writer {
             );
             let checksum = checksum(&meta[..META_CHECKSUM_OFFSET]);
             put(&mut meta, META_CHECKSUM_OFFSET, &checksum.to_le_bytes());
-            writer.put_page(transaction, KIND_META, &Page::default(), &meta);
+            Page::default().write(transaction, KIND_META, &mut writer.output, |into| {
+                into.extend_from_slice(&meta)
+            });
         }
-        writer.put_page(FREELIST_PAGE, KIND_FREELIST, &Page::default(), &[]);
+        Page::default().write(FREELIST_PAGE, KIND_FREELIST, &mut writer.output, |_| {});
         writer
     }
 
@@ -170,10 +212,23 @@ impl Writer {
             Content::Value { bytes: value_bytes },
             self.is_measuring,
         );
-        if !self.is_measuring {
-            value(&mut leaf.data);
-            assert_eq!(leaf.data.len(), leaf.data_bytes, "a value of another size");
+        if self.is_measuring {
+            return;
         }
+        let value = |into: &mut Vec<u8>| {
+            let begin = into.len();
+            value(into);
+            assert_eq!(into.len() - begin, value_bytes, "a value of another size");
+        };
+        if value_bytes < LARGE_BYTES {
+            return value(&mut leaf.data);
+        }
+        // This leaf is complete, and the next to get a number.
+        leaf.write(self.next_page, KIND_LEAF, &mut self.output, |into| {
+            into.extend_from_slice(key);
+            value(into);
+        });
+        leaf.is_written = true;
     }
 
     /// Ends the file. A writer returns the layout that was measured if it got the same content.
@@ -188,14 +243,12 @@ impl Writer {
     }
 
     /// Writes the page of a level if it cannot take an element with this much data.
+    #[inline]
     fn make_room(&mut self, level: usize, data_bytes: usize) {
         if self.levels.len() == level {
             self.levels.push(Page::default());
         }
-        let page = &self.levels[level];
-        let size = page.size_bytes() + ELEMENT_BYTES + data_bytes;
-        // A branch takes two keys of any length, or the levels would never get narrower.
-        if size > PAGE_BYTES && page.elements.len() > usize::from(level > 0) {
+        if self.levels[level].is_full(level, data_bytes) {
             self.close(level);
         }
     }
@@ -207,15 +260,11 @@ impl Writer {
         self.make_room(level + 1, page.first_key.len());
         let child = Content::Child(number);
         self.levels[level + 1].push(&page.first_key, child, self.is_measuring);
-        // The next page reuses the memory, unless a large value has grown it.
-        if page.data_bytes <= PAGE_BYTES {
-            page.elements.clear();
-            page.data.clear();
-            self.levels[level] = Page {
-                data_bytes: 0,
-                ..page
-            };
-        }
+        // The next page reuses the memory.
+        page.elements.clear();
+        page.data.clear();
+        (page.data_bytes, page.is_written) = (0, false);
+        self.levels[level] = page;
     }
 
     fn end_bucket(&mut self) {
@@ -240,31 +289,12 @@ impl Writer {
     fn write_page(&mut self, kind: u16, page: &Page) -> u64 {
         let number = self.next_page;
         self.next_page += page.size_bytes().div_ceil(PAGE_BYTES) as u64;
-        if !self.is_measuring {
-            self.put_page(number, kind, page, &page.data);
+        if !self.is_measuring && !page.is_written {
+            page.write(number, kind, &mut self.output, |into| {
+                into.extend_from_slice(&page.data);
+            });
         }
         number
-    }
-
-    fn put_page(&mut self, number: u64, kind: u16, page: &Page, data: &[u8]) {
-        let begin = self.output.len();
-        let size = PAGE_HEADER_BYTES + page.elements.len() * ELEMENT_BYTES + data.len();
-        let pages = size.div_ceil(PAGE_BYTES);
-        let count = u16::try_from(page.elements.len()).expect("few elements fit into a page");
-        let overflow = u32::try_from(pages - 1).expect("values are far smaller than 16 TiB");
-        let mut header = [0; PAGE_HEADER_BYTES];
-        put(&mut header, PAGE_NUMBER_OFFSET, &number.to_le_bytes());
-        put(&mut header, PAGE_KIND_OFFSET, &kind.to_le_bytes());
-        put(&mut header, PAGE_COUNT_OFFSET, &count.to_le_bytes());
-        put(&mut header, PAGE_OVERFLOW_OFFSET, &overflow.to_le_bytes());
-        self.output.extend_from_slice(&header);
-        for (element, after) in page.elements.iter().zip((1..=page.elements.len()).rev()) {
-            let position = after * ELEMENT_BYTES + element.begin;
-            let element = element.to_bytes(position);
-            self.output.extend_from_slice(&element);
-        }
-        self.output.extend_from_slice(data);
-        self.output.resize(begin + pages * PAGE_BYTES, 0);
     }
 }
 

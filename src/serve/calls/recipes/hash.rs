@@ -8,20 +8,17 @@ use kontiki_engine::keyspace::request::KeyspaceError;
 use kontiki_engine::keyspace::version_scan::{
     Batch, Hashed, ScanRequest, ScanResponse, ScanScope, VersionScan,
 };
-use kontiki_engine::shard::event::{Caller, Header, LocalRequest, ReadRequest, Refusal, Response};
+use kontiki_engine::shard::event::{Caller, LocalRequest, Refusal};
 use kontiki_etcd::api::maintenance;
 use kontiki_etcd::api::status::{self, Status};
 use kontiki_etcd::backup::hash::Hasher;
-use kontiki_runtime::io::background::OwnCpu;
-use kontiki_runtime::io::pool::Pool;
 
 use super::Run;
+use super::scan::OffCore;
 use crate::budget::Share;
 use crate::calls::ask::ShardClient;
-use crate::calls::backups::{BACKUPS_FULL, HistoryHash};
-use crate::limits::RECIPE_PAUSE;
-
-static HASHERS: Pool = Pool::with_own_cpu("hashes", OwnCpu::Avoided);
+use crate::calls::backups::HistoryHash;
+use crate::limits::HASH_ATTEMPTS_MAX;
 
 impl Run {
     pub(super) async fn hash_state(&self, hashed: Hashed) -> Result<Bytes, Status> {
@@ -29,13 +26,10 @@ impl Run {
         self.shard
             .ask_shard(shard, LocalRequest::RequireRoot.into())
             .await?;
-        let Some(_running) = backups.begin() else {
-            self.edge.notes.overload(BACKUPS_FULL);
-            return Err(status::TOO_MANY_REQUESTS);
-        };
+        let _running = self.begin_backup()?;
         // The begin checks the caller against the state that is hashed. A token may expire during the further legs.
         let client = ShardClient::new(self.edge.clone(), Caller::Member);
-        loop {
+        for _ in 0..HASH_ATTEMPTS_MAX {
             let (header, ScanResponse::Begun(scope, scan)) = self
                 .scan_leg(&self.shard, ScanRequest::Begin(hashed))
                 .await?
@@ -76,6 +70,7 @@ impl Run {
             }
             return respond(found);
         }
+        Err(status::HASH_INTERRUPTED)
     }
 
     async fn hash_scan(
@@ -87,72 +82,28 @@ impl Run {
         let sort_bytes = Hasher::sort_bytes(&scope, self.edge.config.backups.sort_bytes_max());
         let held = self.edge.budget.hold(Share::Backups);
         held.set(sort_bytes as usize);
-        let mut hasher = Freed(Some(
-            on_thread(move || Hasher::new(scope, sort_bytes)).await?,
-        ));
+        let mut hasher = OffCore::new(Hasher::new(scope, sort_bytes));
         let mut batch = Batch::default();
         loop {
-            let (mut own, is_done) = (hasher, scan.is_done());
-            let adding = on_thread(move || {
-                let hasher = own.0.as_mut().expect("only its drop takes it");
+            let is_done = scan.is_done();
+            let adding = hasher.run(move |hasher| {
                 hasher.add(&batch);
-                let hash = is_done.then(|| hasher.end_round()).flatten();
-                (hasher.lease_bytes(), hash, own)
+                is_done.then(|| hasher.end_round()).flatten()
             });
             if is_done {
                 (hasher, batch) = match adding.await? {
-                    (_, Some(hash), _) => return Ok(hash),
-                    (_, None, hasher) => (hasher, Batch::default()),
+                    (Some(hash), _) => return Ok(hash),
+                    (None, hasher) => (hasher, Batch::default()),
                 };
                 scan.repeat_kept();
                 continue;
             }
             let (added, next) = zip(adding, self.scan_leg(client, ScanRequest::Next(scan))).await;
-            let ((lease_bytes, _, own), (_, ScanResponse::Next(next, rest))) = (added?, next?)
-            else {
+            let ((_, own), (_, ScanResponse::Next(next, rest))) = (added?, next?) else {
                 unreachable!("a further leg returns a batch");
             };
-            held.set(sort_bytes as usize + lease_bytes);
+            held.set(sort_bytes as usize + own.lease_bytes());
             (hasher, batch, scan) = (own, next, rest);
         }
     }
-
-    async fn scan_leg(
-        &self,
-        client: &ShardClient,
-        request: ScanRequest,
-    ) -> Result<(Header, ScanResponse), Refusal> {
-        loop {
-            let leg = ReadRequest::Versions(request.clone()).into();
-            match client.ask_shard(self.link.place.shard, leg).await {
-                Ok((header, Response::Versions(response))) => return Ok((header, *response)),
-                Ok(_) => unreachable!("the shard responds to a scan with versions"),
-                // A moment of overload must not discard the work of all earlier legs.
-                Err(Refusal::TooManyRequests | Refusal::TimedOut)
-                    if matches!(request, ScanRequest::Next(_)) =>
-                {
-                    self.edge.clock.sleep(RECIPE_PAUSE).await;
-                }
-                Err(refusal) => return Err(refusal),
-            }
-        }
-    }
-}
-
-/// Owner of a hasher. Drops it on a background thread, because freeing its memory would block the core.
-struct Freed(Option<Hasher>);
-
-impl Drop for Freed {
-    fn drop(&mut self) {
-        HASHERS.free(self.0.take());
-    }
-}
-
-async fn on_thread<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, Refusal> {
-    HASHERS
-        .run(work)
-        .await
-        .map_err(|_| Refusal::TooManyRequests)
 }

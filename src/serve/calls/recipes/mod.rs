@@ -1,4 +1,4 @@
-//! Calls for locks, elections, logins, hashes, the usage and the v2 tree. Each is a future that uses requests and watches, as a client would.
+//! Calls for locks, elections, logins, hashes, snapshots, the usage and the v2 tree. Each is a future that uses requests and watches, as a client would.
 //!
 //! One task of the core runs them, apart from the connections: after its client has gone, a call still has to leave the queue
 //! of its lock, so that others get their turn.
@@ -9,6 +9,8 @@ mod lock;
 mod login_turns;
 mod passwords;
 mod queue;
+mod scan;
+mod snapshot;
 mod usage;
 mod v2_tree;
 
@@ -263,6 +265,7 @@ impl Run {
             Recipe::SetPassword(given) => self.set_password(given).await,
             Recipe::Usage(query) => self.until_ended(self.usage(query)).await,
             Recipe::Hash(hashed) => self.until_ended(self.hash_state(hashed)).await,
+            Recipe::Snapshot(request) => self.snapshot(request).await,
             Recipe::V2Tree(request) => self.until_ended(self.v2_tree(request)).await,
         }
     }

@@ -11,7 +11,6 @@ use kontiki_etcd::api::status::{self, Status};
 use kontiki_runtime::io::pool::Pool;
 
 use super::Run;
-use crate::calls::backups::BACKUPS_FULL;
 
 static FREEING: Pool = Pool::new("v2-tree");
 
@@ -50,10 +49,7 @@ impl Run {
             return convert::frame(&response);
         }
         // Limits the versions of the tree that slow clients keep alive.
-        let Some(_running) = self.edge.config.backups.begin() else {
-            self.edge.notes.overload(BACKUPS_FULL);
-            return Err(status::TOO_MANY_REQUESTS);
-        };
+        let _running = self.begin_backup()?;
         let (mut unsent, mut size_bytes) = (Unsent(Some(root.walk(Scope::All))), 0);
         for (_, item) in unsent.0.iter_mut().flatten() {
             if size_bytes >= V2_PIECE_BYTES {

@@ -2,7 +2,7 @@
 
 use kontiki_engine::base::{Instant, ShardId};
 use kontiki_engine::shard::event::Caller;
-use kontiki_etcd::api::method::Shape;
+use kontiki_etcd::api::method::{Method, Shape};
 use kontiki_etcd::api::status;
 
 use super::{CALLS_FULL, Calls, LISTINGS_FULL, Sink, WRITES_FULL};
@@ -89,7 +89,6 @@ impl<S: Sink> Calls<S> {
                 }
                 // The shard or the relay has the deadline.
                 State::Waiting | State::Cancelled | State::Passed(_) => {}
-                State::Backup(backup) if backup.messages.is_none() => {}
                 State::Recipe(call) if is_late => call.recipe.end(status::DEADLINE_EXCEEDED),
                 _ if is_late => self.end(slot, &status::DEADLINE_EXCEEDED),
                 // The watches decide when a client that reads nothing holds too much.
@@ -194,7 +193,7 @@ fn has_unsent(call: &Call) -> bool {
         State::Large(large) => &large.1,
         State::Passed(passed) => &passed.1,
         State::KeepAlives(stream) => &stream.body,
-        State::Backup(backup) => &backup.body,
+        State::Recipe(recipe) if call.method == Method::Snapshot => &recipe.body,
         _ => return false,
     };
     !body.frame.is_empty()

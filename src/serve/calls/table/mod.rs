@@ -3,7 +3,6 @@
 //! A call moves through the states of `call::State`, and its bytes are counted at every step. Nothing here waits, and
 //! nothing here knows the socket or its protocol.
 
-mod backups;
 mod deadlines;
 mod keep_alives;
 mod large;
@@ -18,7 +17,6 @@ mod windows;
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::task::Context;
-use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_engine::base::limits::LARGE_WRITE_BYTES;
@@ -128,7 +126,7 @@ pub(crate) struct Calls<S: Sink> {
     renewal_lane: Option<Box<keep_alives::Lane>>,
     /// Watch streams with something to send.
     inbox: Rc<Inbox>,
-    /// Large responses and backups whose next piece is awaited.
+    /// Large responses whose next piece is awaited.
     awaited: Vec<u32>,
     /// Whether one of them was added since they were looked at.
     has_new_awaited: bool,
@@ -426,7 +424,6 @@ impl<S: Sink> Calls<S> {
                 Question::Unary(request)
             }
             Ok(method::Call::Pages(range)) => Question::Pages(range),
-            Ok(method::Call::Snapshot(request)) => Question::Backup(request),
             Ok(method::Call::Respond(frame)) => return self.respond(slot, frame),
             Ok(method::Call::KeepAlive(_) | method::Call::WatchStream(_))
                 if self.edge.is_stopping() =>
@@ -484,26 +481,14 @@ impl<S: Sink> Calls<S> {
                 self.ask_shard(slot, request);
             }
             Question::Recipe(recipe) => self.begin_recipe(slot, recipe),
-            Question::Backup(backup) => self.begin_backup(slot, backup),
             Question::Pages(range) => self.begin_range_stream(slot, range),
         }
     }
 
     /// Submits a request of a call to the shard. Ends the call if the shard's queue is full.
     fn ask_shard(&mut self, slot: u32, request: Request) {
-        self.ask_shard_within(slot, self.edge.config.request_timeout, request);
-    }
-
-    /// Submits a request that the shard may take this long for.
-    fn ask_shard_within(&mut self, slot: u32, time_max: Duration, request: Request) {
         match self.shard_of(slot, &request) {
-            Ok(shard) => self.submit(
-                slot,
-                shard,
-                time_max,
-                self.calls[slot as usize].caller.clone(),
-                request,
-            ),
+            Ok(shard) => self.submit(slot, shard, request),
             Err(refusal) => self.end(slot, &self.edge.explain(refusal)),
         }
     }
@@ -514,6 +499,11 @@ impl<S: Sink> Calls<S> {
             | Request::Write(WriteRequest::Compact { .. }) => Ok(self.calls[slot as usize].shard),
             _ => self.edge.config.prefixes.shard_of(request),
         }
+    }
+
+    /// Returns whether the cluster has several shards, and a call names none of them.
+    fn omits_shard(&self, slot: u32) -> bool {
+        !self.edge.config.prefixes.is_empty() && !self.calls[slot as usize].names_shard
     }
 
     /// Reports a call that the root shard serves only because its client has named no shard.
@@ -534,17 +524,10 @@ impl<S: Sink> Calls<S> {
         !self.edge.lacks_leader(shard)
     }
 
-    fn submit(
-        &mut self,
-        slot: u32,
-        shard: ShardId,
-        time_max: Duration,
-        caller: Caller,
-        request: Request,
-    ) {
+    fn submit(&mut self, slot: u32, shard: ShardId, request: Request) {
         let call = &mut self.calls[slot as usize];
         call.shard = shard;
-        let own = self.now + time_max;
+        let own = self.now + self.edge.config.request_timeout;
         let mut request = ClientRequest {
             interest: None,
             group: 0,
@@ -555,7 +538,7 @@ impl<S: Sink> Calls<S> {
             },
             ticket: self.session.ticket(u32::from(call.generation) << 16 | slot),
             deadline: call.deadline.map_or(own, |deadline| deadline.min(own)),
-            caller,
+            caller: call.caller.clone(),
             request,
         };
         // An unlock must take effect without its client.
@@ -589,12 +572,9 @@ impl<S: Sink> Calls<S> {
         self.has_new_awaited = false;
         for slot in std::mem::take(&mut self.awaited) {
             // The call may have ended, and its slot may have another one.
-            match self.calls.get(slot as usize).map(|call| &call.state) {
-                Some(State::Large(large)) if large.1.frame.is_empty() => self.take_piece(slot, cx),
-                Some(State::Backup(backup)) if backup.body.frame.is_empty() => {
-                    are_ready |= self.take_backup_message(slot, cx)
-                }
-                _ => {}
+            let state = self.calls.get(slot as usize).map(|call| &call.state);
+            if matches!(state, Some(State::Large(large)) if large.1.frame.is_empty()) {
+                self.take_piece(slot, cx);
             }
         }
         are_ready |= self.relay.is_some() && self.poll_relay(cx);
@@ -693,7 +673,6 @@ impl<S: Sink> Calls<S> {
                     Err(status) => self.drop_response(slot, &status),
                 }
             }
-            State::Backup(_) => self.take_checkpoint(slot, answer),
             State::Cancelled => drop(self.remove(slot)),
             _ => {}
         }
@@ -754,7 +733,6 @@ impl<S: Sink> Calls<S> {
         let is_asking = match &call.state {
             State::Recipe(_) => return self.cancel_recipe(slot),
             State::Waiting => true,
-            State::Backup(backup) => backup.messages.is_none(),
             _ => false,
         };
         if is_asking {

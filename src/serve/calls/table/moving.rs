@@ -61,7 +61,7 @@ impl<S: Sink> Calls<S> {
                 Movable::Later
             }
             State::Large(_) | State::Queued(_) => Movable::Later,
-            State::Recipe(_) | State::Backup(_) | State::Passed(_) => Movable::Never,
+            State::Recipe(_) | State::Passed(_) => Movable::Never,
             State::Receiving(_)
             | State::Sending(_)
             | State::Watching(_)

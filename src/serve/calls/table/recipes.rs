@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use kontiki_etcd::api::method::Recipe;
+use kontiki_etcd::api::method::{Method, Recipe};
 use kontiki_etcd::api::status;
 
 use super::{CALLS_FULL, Calls, Sink};
@@ -16,9 +16,17 @@ impl<S: Sink> Calls<S> {
     pub(super) fn begin_recipe(&mut self, slot: u32, recipe: Recipe) {
         self.has_written |= !matches!(
             recipe,
-            Recipe::Leader(_) | Recipe::Observe(_) | Recipe::Usage(_) | Recipe::Hash(_)
+            Recipe::Leader(_)
+                | Recipe::Observe(_)
+                | Recipe::Usage(_)
+                | Recipe::Hash(_)
+                | Recipe::Snapshot(_)
         );
-        if matches!(recipe, Recipe::Hash(_)) && self.omits_shard(slot) {
+        let needs_shard = match recipe {
+            Recipe::Snapshot(request) => !request.is_of_all_shards,
+            _ => matches!(recipe, Recipe::Hash(_)),
+        };
+        if needs_shard && self.omits_shard(slot) {
             return self.end(slot, &status::NO_SHARD_NAMED);
         }
         let call = &self.calls[slot as usize];
@@ -92,8 +100,15 @@ impl<S: Sink> Calls<S> {
 
     /// Counts what a recipe holds.
     pub(super) fn hold_recipe(&mut self, slot: u32) {
+        let is_snapshot = self.calls[slot as usize].method == Method::Snapshot;
         if let State::Recipe(call) = &self.calls[slot as usize].state {
-            let unsent = call.recipe.held_bytes() + call.body.held_bytes();
+            // A snapshot books its messages in its own share.
+            let queued = if is_snapshot {
+                0
+            } else {
+                call.recipe.held_bytes()
+            };
+            let unsent = queued + call.body.held_bytes();
             let (share, recipe_bytes) = call.recipe_held;
             self.hold(slot, share, recipe_bytes + unsent);
         }

@@ -130,7 +130,6 @@ impl<S: Sink> Calls<S> {
             State::Large(large) if !large.1.frame.is_empty() => &mut large.1,
             State::KeepAlives(stream) => &mut stream.body,
             State::Passed(passed) => &mut passed.1,
-            State::Backup(backup) if !backup.body.frame.is_empty() => &mut backup.body,
             State::Stream(stream) => {
                 if stream.body.frame.is_empty() {
                     match self.edge.watches.take(&self.edge, stream.number) {
@@ -191,7 +190,7 @@ impl<S: Sink> Calls<S> {
             State::Recipe(_) => self.hold_recipe(slot),
             State::KeepAlives(_) => self.hold_keep_alives(slot),
             // Counted from the beginning.
-            State::Backup(_) | State::Large(_) | State::Passed(_) => {}
+            State::Large(_) | State::Passed(_) => {}
             _ => {
                 let share = self.calls[slot as usize].held.0;
                 self.hold(slot, share, held);
@@ -208,7 +207,7 @@ impl<S: Sink> Calls<S> {
                 return true;
             }
             State::Watching(_) => {}
-            State::Large(_) | State::Backup(_) => self.await_piece(slot),
+            State::Large(_) => self.await_piece(slot),
             _ => self.end(slot, &status::OK),
         }
         false

@@ -71,7 +71,7 @@ func TestBackupOfStoppedMember(t *testing.T) {
 	lease := member.Must(client.Grant(ctx, 3600)).ID
 	member.Must(client.Put(ctx, "k", "first"))
 	// The rest is in the log only.
-	ctl(t, "", "--endpoints", m.Address, "snapshot", "save", backup+".db", "--shard=0")
+	m.Checkpoint(t)
 	member.Must(client.Put(ctx, "k", "second"))
 	member.Must(client.Put(ctx, "a/k", "leased", clientv3.WithLease(lease)))
 	ctl(t, "", "--endpoints", m.Address, "user", "add", "root:secret")

@@ -307,10 +307,17 @@ func TestSnapshotSlowClients(t *testing.T) {
 	}
 }
 
+// gauge returns the value of a series in the member's metrics.
+func gauge(m *member.Member, series string) int {
+	response := member.Must(http.Get(m.URL() + "/metrics"))
+	defer response.Body.Close()
+	line := regexp.MustCompile(`\n` + regexp.QuoteMeta(series) + ` (\d+)`)
+	return member.Must(strconv.Atoi(string(line.FindSubmatch(member.Must(io.ReadAll(response.Body)))[1])))
+}
+
 // TestSnapshotMemory: the versions that a snapshot sorts count as memory of its client. Sent messages do not count.
 func TestSnapshotMemory(t *testing.T) {
-	// The versions fit into one run of the sort, which stays in memory.
-	const keys, sortedBytes, buffersBytes = 1 << 16, 64 << 20, 3 << 20
+	const keys, sortedBytes, buffersBytes = 1 << 16, 40 << 16, 3 << 20
 	subject := member.Subject(t)
 	if member.Same(t, member.Newest(t), subject) {
 		t.Skip("etcd has no budget")
@@ -326,13 +333,8 @@ func TestSnapshotMemory(t *testing.T) {
 		}
 		member.Must(client.Txn(ctx).Then(puts...).Commit())
 	}
-	// Only versions from before the compaction need sorting.
-	member.Must(client.Compact(ctx, member.Must(client.Put(ctx, "last", "")).Header.Revision))
 	booked := func(least, most int) error {
-		response := member.Must(http.Get(m.URL() + "/metrics"))
-		defer response.Body.Close()
-		series := regexp.MustCompile(`kontiki_client_memory_bytes{use="backups"} (\d+)`)
-		count := member.Must(strconv.Atoi(string(series.FindSubmatch(member.Must(io.ReadAll(response.Body)))[1])))
+		count := gauge(m, `kontiki_client_memory_bytes{use="backups"}`)
 		if count < least || count > most {
 			return fmt.Errorf("%d bytes are booked, want %d to %d", count, least, most)
 		}

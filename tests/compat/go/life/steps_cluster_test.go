@@ -80,10 +80,10 @@ func (l *life) restart() {
 	}
 }
 
-// restartDamaged may first add a checkpoint, which saving a snapshot does.
+// restartDamaged may first add a checkpoint.
 func (l *life) restartDamaged(n *node) {
 	if l.OneIn(2) {
-		l.takeSnapshot(n)
+		l.mustSucceed(l.command(asRoot(cluster{n}, "ctl", "defrag", "--checkpoint")...))
 		l.perform(l.DrawWrite())
 	}
 	for range restartDamageCount {

@@ -3,7 +3,6 @@
 package limits
 
 import (
-	"context"
 	"flag"
 	"fmt"
 	"os"
@@ -232,19 +231,8 @@ func (s *state) save() {
 
 func (s *state) checkpoint(measure func(func())) {
 	l := s.client()
-	lines := func() []string { return regexp.MustCompile(`.*checkpoint durable.*`).FindAllString(s.m.Log(), -1) }
-	before := lines()
 	l.check(l.Put(l.ctx, "change", ""))
-	measure(func() {
-		// A snapshot needs a new checkpoint. Its client leaves before that is converted.
-		ctx, cancel := context.WithTimeout(l.ctx, 200*time.Millisecond)
-		defer cancel()
-		_, _ = l.SnapshotWithVersion(ctx)
-		l.until(func() bool {
-			found := lines()
-			return len(found) > 0 && !slices.Contains(before, found[len(found)-1])
-		})
-	})
+	measure(func() { s.m.Checkpoint(s.t) })
 }
 
 // copyToLearner adds a learner, waits until it has the present revision, and removes it.

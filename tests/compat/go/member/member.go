@@ -332,13 +332,12 @@ func (m *Member) AwaitLog(t testing.TB, text string, action func()) {
 // Log is the end of the member's log.
 func (m *Member) Log() string { return m.process.log.tail() }
 
-// Checkpoint makes Kontiki write a checkpoint, by reading a snapshot.
+// Checkpoint makes Kontiki write a checkpoint of its root shard.
 func (m *Member) Checkpoint(t testing.TB) {
 	t.Helper()
-	response := Must(http.Post(m.URL()+"/v3/maintenance/snapshot", "application/json", strings.NewReader("{}")))
-	defer response.Body.Close()
-	if body := Must(io.ReadAll(response.Body)); response.StatusCode != http.StatusOK || bytes.Contains(body, []byte(`"error"`)) {
-		t.Fatalf("no snapshot: %s", body[max(0, len(body)-300):])
+	command := exec.Command(m.Kind.Binary, "ctl", "defrag", "--checkpoint", "--command-timeout=1h", "--endpoints", m.Address)
+	if out, err := command.CombinedOutput(); err != nil {
+		t.Fatalf("no checkpoint: %v\n%s", err, out)
 	}
 }
 

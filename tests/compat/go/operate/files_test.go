@@ -24,6 +24,7 @@ func TestPrivateFiles(t *testing.T) {
 	// The rest of an interrupted run must not pass its mode on.
 	member.Must(0, os.WriteFile(home+"/snapshot.part", nil, 0o644))
 	run("ctl", "snapshot", "save", home+"/snapshot", endpoint)
+	run("ctl", "defrag", "--checkpoint", endpoint)
 	run("backup", home+"/series", "--keep=1", endpoint)
 	follower := inBackground(t, "sh", line("backup", "--follow", home+"/archive", endpoint)...)
 	member.Await(t, func() error {

@@ -40,7 +40,7 @@ func outgrown(t *testing.T) (*member.Member, clientv3.LeaseID) {
 	member.Must(client.Put(ctx, "large", "", clientv3.WithLease(lease)))
 	member.Must(client.Compact(ctx, member.Must(client.Put(ctx, "gone", "")).Header.Revision))
 	putKeys(0, salvageKeys/2)
-	prints(t, "Snapshot saved", m.Kind.Binary, "ctl", "snapshot", "save", t.TempDir()+"/db", "--shard=0", "--endpoints", m.Address)
+	m.Checkpoint(t)
 	putKeys(salvageKeys/2, salvageKeys)
 	member.Must(client.Delete(ctx, "gone"))
 	member.Must(client.Put(ctx, "a/k", "v", clientv3.WithLease(lease)))

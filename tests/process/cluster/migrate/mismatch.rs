@@ -243,12 +243,14 @@ fn check_half_loaded(is_compacted: bool) {
             "{error}"
         );
     };
-    // The log has the state of the migration. After a request for a snapshot, a checkpoint has it.
+    // The log has the state of the migration, and later a checkpoint has it.
     migration.copy.kill(0);
     check_salvage(&migration.copy, true);
     migration.copy.start_missing();
     check_rejected(&migration.copy, "--local snapshot save");
     check_rejected(&migration.copy, "--local backup");
+    let written = migration.copy.ctl(0, "--local defrag --checkpoint");
+    written.expect("a checkpoint");
     migration.source.kill(0);
     migration.copy.kill(0);
     let stopped = format!(

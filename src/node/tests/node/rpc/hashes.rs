@@ -10,7 +10,7 @@ use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::keyspace::version_scan::{ScanJob, ScanRequest, ScanResponse, VersionScan};
 use kontiki_engine::shard::event::{LocalRequest, ReadRequest, Refusal, Request, Response};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
-use kontiki_serve::limits::RECIPE_PAUSE;
+use kontiki_serve::limits::{HASH_ATTEMPTS_MAX, RECIPE_PAUSE};
 use kontiki_serve::rpc::{EdgeConfig, serve_recipes};
 
 use super::support::{Core, call, run, settle};
@@ -79,4 +79,36 @@ fn ended_hash_begins_again() {
             }
         });
     }
+}
+
+/// Goal: a hash whose scan is ended each time gives up with an error. It once began again without a limit.
+#[test]
+fn hash_gives_up() {
+    run(async {
+        let (keyspace, begun) = (Keyspace::new(), Rc::new(Cell::new(0)));
+        let count = Rc::clone(&begun);
+        let core = Core::start(EdgeConfig::default(), move |request| {
+            Some(match request {
+                Request::Local(LocalRequest::RequireRoot) => Ok(Response::Permitted),
+                Request::Read(ReadRequest::Versions(ScanRequest::Begin(hashed))) => {
+                    assert!(count.replace(count.get() + 1) < HASH_ATTEMPTS_MAX);
+                    let (scope, scan) =
+                        VersionScan::begin(&keyspace, *hashed, Arc::default()).unwrap();
+                    Ok(Response::Versions(Box::new(ScanResponse::Begun(
+                        scope, scan,
+                    ))))
+                }
+                _ => Err(KeyspaceError::Compacted.into()),
+            })
+        });
+        tokio::task::spawn_local(serve_recipes(Rc::clone(&core.edge)));
+        let (client, _server) = core.client().await;
+        let reply = call(&client, HASH_KV, &pb::HashKvRequest::default()).await;
+        assert!(
+            reply.message.contains("interrupted repeatedly"),
+            "{}",
+            reply.message
+        );
+        assert_eq!(begun.get(), HASH_ATTEMPTS_MAX);
+    });
 }

@@ -1,0 +1,274 @@
+//! Snapshots in progress, and the versions that they retain.
+//!
+//! A snapshot pins no revision, so compactions complete beside it. If reclaim removes a version that a snapshot has yet to
+//! send, the snapshot *retains* it. A retained version is no part of the keyspace's size, and so not of the quota.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, Ordering};
+use std::time::Duration;
+
+use super::leases::WalkOwner;
+use super::prefetch::prefetch_value;
+use super::record::{Key, Record};
+use super::state::StateVersion;
+use super::steps::{SWEEP_STEPS, Steps};
+use super::{Keyspace, version_bytes};
+use crate::base::limits::SNAPSHOT_WRITE_WAIT_MAX;
+
+/// Main revisions whose retained versions share a list, and are released together.
+const GROUP_REVISIONS: i64 = 1_024;
+
+/// Link between a snapshot and the keyspace that it reads. The snapshot is open as long as its caller has a copy.
+#[derive(Clone, Debug)]
+pub struct SnapshotHandle(Arc<Progress>);
+
+#[derive(Debug, Default)]
+struct Progress {
+    /// Main revision below which all versions are sent.
+    sent_below: AtomicI64,
+    is_stalled: AtomicBool,
+    /// A [`SnapshotEnded`], or zero.
+    ended: AtomicU8,
+}
+
+/// Reason why the shard has ended a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SnapshotEnded {
+    #[error(
+        "the snapshot was ended, because writes need the memory of the compacted versions that it keeps. Save it again \
+         with a faster client or at a time of fewer writes, or raise --memory-budget-bytes"
+    )]
+    Budget = 1,
+    #[error(
+        "the snapshot was ended, because this member lags and replaces its data with the leader's checkpoint. Save it again"
+    )]
+    Replaced = 2,
+}
+
+/// Version with its key. It stays in memory as long as this handle exists.
+#[derive(Clone, Debug)]
+pub struct HeldVersion {
+    key: Key,
+    pub(super) record: Record,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Snapshots {
+    open: Vec<OpenSnapshot>,
+    begun_count: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct OpenSnapshot {
+    handle: SnapshotHandle,
+    pub(super) lease_walk: WalkOwner,
+    pub(super) floor: i64,
+    /// Main revision of its last change.
+    pub(super) revision: i64,
+    /// Retained versions by [`group_of`] their revision. Within a group they have no order.
+    pub(super) retained: BTreeMap<i64, Vec<HeldVersion>>,
+    retained_bytes: u64,
+    /// Sum of the times for which writes have waited for it.
+    waited: Duration,
+}
+
+impl SnapshotHandle {
+    /// Releases the versions below a main revision.
+    pub fn note_sent_below(&self, main: i64) {
+        self.0.sent_below.store(main, Ordering::Relaxed);
+    }
+
+    /// Notes whether the client has stopped reading. Writes do not wait for such a client.
+    pub fn note_stall(&self, is_stalled: bool) {
+        self.0.is_stalled.store(is_stalled, Ordering::Relaxed);
+    }
+
+    /// Returns why the snapshot has ended. The caller must then drop its versions, and after them this handle.
+    #[must_use]
+    pub fn ended(&self) -> Option<SnapshotEnded> {
+        let code = self.0.ended.load(Ordering::Relaxed);
+        [SnapshotEnded::Budget, SnapshotEnded::Replaced]
+            .into_iter()
+            .find(|reason| *reason as u8 == code)
+    }
+
+    fn end(&self, reason: SnapshotEnded) {
+        self.0.ended.store(reason as u8, Ordering::Relaxed);
+    }
+
+    fn is_closed(&self) -> bool {
+        Arc::strong_count(&self.0) == 1
+    }
+
+    /// Returns the main revision from which on the caller needs or holds versions.
+    fn first_unsent(&self) -> i64 {
+        match self.is_closed() {
+            true => i64::MAX,
+            false => self.0.sent_below.load(Ordering::Relaxed),
+        }
+    }
+}
+
+impl HeldVersion {
+    pub(super) fn new(key: &Key, record: &Record) -> HeldVersion {
+        HeldVersion {
+            key: key.clone(),
+            record: record.clone(),
+        }
+    }
+
+    #[inline]
+    #[must_use]
+    pub fn version(&self) -> StateVersion<'_> {
+        StateVersion::of(self.key.bytes(), &self.record)
+    }
+
+    /// Loads the key and the fields into the processor's caches. The loads of consecutive calls overlap.
+    #[inline]
+    pub fn prefetch(&self) {
+        self.key.prefetch();
+        self.record.prefetch();
+    }
+
+    /// Loads the begin of the value, after [`HeldVersion::prefetch`].
+    #[inline]
+    pub fn prefetch_value(&self) {
+        prefetch_value(&self.record);
+    }
+
+    fn size_bytes(&self) -> u64 {
+        version_bytes(self.record.value()) + self.key.bytes().len() as u64
+    }
+}
+
+impl Snapshots {
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    pub(super) fn begin(&mut self, floor: i64, revision: i64) -> (SnapshotHandle, WalkOwner) {
+        self.begun_count += 1;
+        let (handle, lease_walk) = (
+            SnapshotHandle(Arc::default()),
+            WalkOwner::Snapshot(self.begun_count),
+        );
+        self.open.push(OpenSnapshot {
+            handle: handle.clone(),
+            lease_walk,
+            floor,
+            revision,
+            retained: BTreeMap::new(),
+            retained_bytes: 0,
+            waited: Duration::ZERO,
+        });
+        (handle, lease_walk)
+    }
+
+    pub(super) fn find(&self, handle: &SnapshotHandle) -> Result<&OpenSnapshot, SnapshotEnded> {
+        let mut open = self.open.iter();
+        let found = open.find(|open| Arc::ptr_eq(&open.handle.0, &handle.0));
+        match handle.ended() {
+            Some(reason) => Err(reason),
+            None => found.ok_or(SnapshotEnded::Replaced),
+        }
+    }
+
+    /// Offers a version that reclaim has removed. `successor` is the next version of its key.
+    #[cold]
+    pub(super) fn retain(&mut self, key: &Key, record: &Record, successor: Option<&Record>) {
+        let main = record.main();
+        for open in &mut self.open {
+            let is_live_at_floor =
+                record.is_live() && successor.is_some_and(|next| next.main() > open.floor);
+            if (open.handle.first_unsent()..=open.revision).contains(&main)
+                && (main >= open.floor || is_live_at_floor)
+            {
+                let version = HeldVersion::new(key, record);
+                open.retained_bytes += version.size_bytes();
+                let group = open.retained.entry(group_of(main)).or_default();
+                group.push(version);
+            }
+        }
+    }
+}
+
+impl OpenSnapshot {
+    /// Frees retained versions that are sent, for the rest of the slice. Returns whether more are left.
+    fn release(&mut self, steps: &mut Steps) -> bool {
+        let first_unsent = group_of(self.handle.first_unsent());
+        while let Some(mut group) = self.retained.first_entry()
+            && *group.key() < first_unsent
+        {
+            if !steps.take_many(SWEEP_STEPS) {
+                return true;
+            }
+            match group.get_mut().pop() {
+                Some(version) => self.retained_bytes -= version.size_bytes(),
+                None => drop(group.remove()),
+            }
+        }
+        false
+    }
+}
+
+impl Keyspace {
+    /// Returns the number of snapshots that are open, or whose versions are still being freed.
+    #[inline]
+    #[must_use]
+    pub fn snapshot_count(&self) -> usize {
+        self.snapshots.open.len()
+    }
+
+    /// Returns the memory of the versions that only snapshots keep. Snapshots share most of them, so the largest counts.
+    #[must_use]
+    pub fn retained_bytes(&self) -> u64 {
+        let open = self.snapshots.open.iter();
+        open.map(|open| open.retained_bytes).max().unwrap_or(0)
+    }
+
+    /// Frees what snapshots no longer need, for the rest of the slice. Returns whether more is left.
+    pub fn release_retained(&mut self, steps: &mut Steps) -> bool {
+        let mut has_more = false;
+        self.snapshots.open.retain_mut(|open| {
+            has_more |= open.release(steps);
+            let is_gone = open.handle.is_closed() && open.retained.is_empty();
+            if is_gone {
+                self.leases.end_walk(open.lease_walk);
+            }
+            !is_gone
+        });
+        has_more
+    }
+
+    /// Charges a wait of writes to each snapshot that retains more than `allowed_bytes`. Ends it if its client has stalled,
+    /// or if writes have waited enough. Returns whether any of them goes on.
+    pub(crate) fn wait_for_snapshots(&mut self, allowed_bytes: u64, waited: Duration) -> bool {
+        let mut goes_on = false;
+        for open in &mut self.snapshots.open {
+            if open.retained_bytes <= allowed_bytes || open.handle.ended().is_some() {
+                continue;
+            }
+            open.waited += waited;
+            match open.waited >= SNAPSHOT_WRITE_WAIT_MAX
+                || open.handle.0.is_stalled.load(Ordering::Relaxed)
+            {
+                true => open.handle.end(SnapshotEnded::Budget),
+                false => goes_on = true,
+            }
+        }
+        goes_on
+    }
+
+    /// Ends all snapshots, because another state takes the place of this one.
+    pub(crate) fn end_snapshots(&self) {
+        for open in &self.snapshots.open {
+            open.handle.end(SnapshotEnded::Replaced);
+        }
+    }
+}
+
+pub(super) fn group_of(main: i64) -> i64 {
+    main / GROUP_REVISIONS
+}
