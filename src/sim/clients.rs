@@ -17,6 +17,7 @@ use super::hung::CALM_HANG_BEGINS;
 use super::lasting;
 use super::operator::OPERATOR_CORE;
 use super::siblings::{SIBLING_CORE, lease_of};
+use super::snapshots::SNAPSHOT_CORE;
 use super::trace::What;
 use super::v2::V2_CORE;
 use super::workload::LEASES_USED;
@@ -170,6 +171,9 @@ impl Cluster {
         }
         if answer.ticket.core == V2_CORE {
             return self.answered_v2(answer);
+        }
+        if answer.ticket.core == SNAPSHOT_CORE {
+            return self.answered_snapshot(number, answer);
         }
         if answer.ticket.core == OPERATOR_CORE {
             return self.obeyed(number, answer);

@@ -44,6 +44,7 @@ use super::runbooks::{Progress, Runbook};
 use super::schedule::Schedule;
 use super::sessions::Sessions;
 use super::siblings::{News, Siblings};
+use super::snapshots::SnapshotClients;
 use super::trace::{Line, Trace, What};
 use super::v2::V2Clients;
 use super::watchers::Watchers;
@@ -119,6 +120,8 @@ pub(super) enum Next {
     Burst,
     /// A client of the v2 API makes a request.
     V2,
+    /// The client of a snapshot with this number makes a request.
+    Snapshot(u32),
     /// The operator tries the next step.
     Runbook(Runbook),
     /// The operator changes users or roles, and may switch to lease reads.
@@ -165,6 +168,7 @@ pub(super) struct Cluster {
     pub(super) workload: Workload,
     pub(super) watchers: Watchers,
     pub(super) v2: Option<V2Clients>,
+    pub(super) snapshots: SnapshotClients,
     pub(super) replicas: Replicas,
     pub(super) history: History,
     pub(super) leases: Leases,
@@ -231,6 +235,7 @@ impl Cluster {
             watchers: Watchers::new(Dice::new(seed, 5), &conditions),
             v2: (options.has_v2 && shard == ShardId::ROOT)
                 .then(|| V2Clients::new(Dice::new(seed, 9))),
+            snapshots: SnapshotClients::new(Dice::new(seed, 40)),
             members,
             conditions,
             schedule: Schedule::new(),
@@ -503,6 +508,7 @@ impl Cluster {
             Next::Cancel(member) => self.cancel_flood(member),
             Next::Burst => self.burst(),
             Next::V2 => self.ask_v2(),
+            Next::Snapshot(number) => self.ask_snapshot(number),
             Next::Runbook(runbook) => self.follow_runbook(runbook),
             Next::Auth => {
                 if self.phase == Phase::Faults {

@@ -51,6 +51,7 @@ mod scrub;
 mod sessions;
 mod shards;
 mod siblings;
+mod snapshots;
 mod stops;
 pub mod trace;
 pub mod upgrades;
@@ -80,7 +81,7 @@ pub struct Options {
     pub members: usize,
     /// Number of shards.
     pub shards: usize,
-    /// Whether there are clients of the v2 API too.
+    /// Whether there are clients of the v2 API too, and clients that read snapshots.
     pub has_v2: bool,
     /// Duration of the faults, in simulated time.
     pub faults_for: Duration,

@@ -64,7 +64,8 @@ impl Process {
     pub(super) fn memory_used_bytes(&self, now: Moment) -> u64 {
         let eighths = now.since(Moment(0)).as_secs() / 2 % 4;
         self.setup.limit.map_or(0, |limit| {
-            self.shard.keyspace().size_bytes() + limit.bytes * eighths / 8
+            let keyspace = self.shard.keyspace();
+            keyspace.size_bytes() + keyspace.retained_bytes() + limit.bytes * eighths / 8
         })
     }
 }

@@ -77,6 +77,10 @@ statistics! {
     no_space,
     /// Requests of the operator to clear an alarm.
     disarms,
+    /// Snapshots that were read to their end.
+    snapshots,
+    /// Those of them at whose end the member retained compacted versions.
+    snapshots_retaining,
     /// Damage that a scrub found.
     scrub_findings,
     /// Ticks during a defragmentation of the heap.

@@ -80,7 +80,10 @@ impl Cluster {
         let life = self.members[number].life;
         let disk = &mut self.members[number].disk;
         match effect {
-            CheckpointEffect::Begin(_) => disk.begin_checkpoint(),
+            CheckpointEffect::Begin(_) => {
+                disk.begin_checkpoint();
+                self.begin_snapshots(number);
+            }
             CheckpointEffect::Block(block) => {
                 disk.write_checkpoint(block.offset(), &block.bytes);
                 let after = self.dice.around(BLOCK_TIME);

@@ -128,7 +128,7 @@ fn quota_is_reached() {
 }
 
 /// Goal: under all faults, compare-and-swap of the v2 API is linearizable, no key expires early, and a waiter that resumes
-/// by index misses no event.
+/// by index misses no event. Each snapshot beside them is one point in time.
 #[test]
 fn v2_clients() {
     let options = |seed| Options {
@@ -140,6 +140,7 @@ fn v2_clients() {
     run_until(options, |all| {
         [
             all.v2_swaps > 1_000 && all.v2_events > 1_000,
+            all.snapshots > 100 && all.snapshots_retaining > 20,
             all.v2_expired > 100 && all.truncations > 0,
             all.checkpoint_installs > 0 && all.crashes > 10,
         ]
