@@ -174,6 +174,8 @@ pub(super) struct Watched {
     pub(super) uncommitted_bytes: u64,
     /// Number of differences that it has applied.
     pub(super) differences: u64,
+    /// Number of versions that it has packed.
+    pub(super) packed: u64,
     pub(super) leads: bool,
     /// Time of its last election or resumption.
     pub(super) leads_since: Moment,

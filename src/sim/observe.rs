@@ -73,6 +73,10 @@ impl Cluster {
             self.statistics.differences += differences - seen.differences;
         }
         seen.differences = differences;
+        // An install begins a new tally.
+        let packed = keyspace.tally().packed;
+        self.statistics.packed +=
+            packed.saturating_sub(std::mem::replace(&mut seen.packed, packed));
         seen.uncommitted_bytes = raft.uncommitted_bytes();
         seen.agreed = agreed;
         seen.leads = leads;

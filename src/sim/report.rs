@@ -64,6 +64,8 @@ statistics! {
     unknown,
     /// Puts that a leader logged as differences.
     differences,
+    /// Versions that members packed.
+    packed,
     /// Members that died.
     crashes,
     /// Members that started.

@@ -10,6 +10,7 @@ use std::time::Duration;
 use kontiki_engine::base::LeaseId;
 use kontiki_engine::base::limits::BACKUPS_MAX;
 use kontiki_engine::keyspace::auth::AuthTable;
+use kontiki_engine::keyspace::codec::Codec;
 use kontiki_engine::keyspace::leases::StoredLease;
 use kontiki_engine::keyspace::revision::Revision;
 use kontiki_engine::keyspace::state::StateVersion;
@@ -180,8 +181,9 @@ impl Reading {
         };
         self.source.scan = scan;
         self.found.leases.extend(batch.leases);
+        let codec = Codec::default();
         for held in &batch.versions {
-            self.found.add(&held.version());
+            held.show(&codec, |version| self.found.add(version));
         }
         if !self.source.scan.is_done() {
             return false;
@@ -242,8 +244,9 @@ impl Content {
             let batch;
             (batch, scan) = leg.expect("enough steps").expect("nothing ends the scan");
             content.leases.extend(&batch.leases);
-            for version in batch.kept().chain(batch.changes()) {
-                content.add(&version);
+            let codec = Codec::default();
+            for held in batch.kept.iter().chain(&batch.changes) {
+                held.show(&codec, |version| content.add(version));
             }
         }
         content

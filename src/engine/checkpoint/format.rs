@@ -7,13 +7,16 @@ use crate::base::checksum::crc32c;
 use crate::base::limits::CHECKPOINT_BLOCK_BYTES;
 use crate::base::{ClusterId, Index, LeaseId, ShardId, Term};
 use crate::frame::fields::{put, u16_at, u32_at, u64_at};
+use crate::keyspace::Form;
 use crate::keyspace::digest::Digest;
 use crate::keyspace::leases::{Grant, StoredLease};
 use crate::keyspace::revision::Revision;
 use crate::keyspace::state::{StateMark, StateVersion};
 
-/// The layout that this program writes and reads.
-pub(super) const FORMAT_VERSION: u32 = 1;
+/// Layout without packed values.
+const FORMAT_PLAIN: u32 = 1;
+/// Newest layout: the same, but values may be packed.
+pub(super) const FORMAT_VERSION: u32 = 2;
 
 // A block.
 
@@ -35,7 +38,7 @@ pub(super) const BLOCK_BODY_BYTES: usize = CHECKPOINT_BLOCK_BYTES - BLOCK_HEADER
 const MAGIC: [u8; 8] = *b"KTKCHKPT";
 /// 8 bytes: [`MAGIC`].
 const MAGIC_OFFSET: usize = 0;
-/// u32: [`FORMAT_VERSION`] of the writer. Block headers, magic and version stay where they are for ever.
+/// u32: the version of the layout. Block headers, magic and version stay where they are for ever.
 const VERSION_OFFSET: usize = 8;
 /// u32: the shard.
 const SHARD_OFFSET: usize = 12;
@@ -79,9 +82,11 @@ pub(super) const LEASES_PER_ROW: usize = 1_024;
 /// i64: id. Then i64: time to live in seconds.
 const LEASE_BYTES: usize = 16;
 
+/// u8: [`Form`] of the value.
+const FORM_OFFSET: usize = 1;
 /// u32: bytes of the key, which follows the head.
 const KEY_LENGTH_OFFSET: usize = 4;
-/// u32: bytes of the value, which follows the key.
+/// u32: stored bytes of the value, which follows the key.
 const VALUE_LENGTH_OFFSET: usize = 8;
 /// u32: sub revision.
 const SUB_OFFSET: usize = 12;
@@ -159,8 +164,8 @@ pub struct CheckpointId {
     pub term: Term,
 }
 
-/// Origin of a checkpoint, as its member's log knows it. The file's name says it, because the bytes are the same on
-/// every member.
+/// Origin of a checkpoint, as its member's log knows it. The file's name says it, because a received file keeps
+/// the bytes of its sender.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Source {
     /// The member's own log led there durably before the file had its name. That it does not any more is damage.
@@ -286,10 +291,15 @@ impl Sink for Vec<u8> {
     }
 }
 
-pub(super) fn write_header(origin: &Origin, stream: &mut impl Sink) {
+pub(super) fn write_header(origin: &Origin, has_packed: bool, stream: &mut impl Sink) {
+    let version = if has_packed {
+        FORMAT_VERSION
+    } else {
+        FORMAT_PLAIN
+    };
     let mut header = [0; STREAM_HEADER_BYTES];
     put(&mut header, MAGIC_OFFSET, &MAGIC);
-    put(&mut header, VERSION_OFFSET, &FORMAT_VERSION.to_le_bytes());
+    put(&mut header, VERSION_OFFSET, &version.to_le_bytes());
     put(&mut header, SHARD_OFFSET, &origin.shard.0.to_le_bytes());
     put(&mut header, CLUSTER_OFFSET, &origin.cluster.0.to_le_bytes());
     put(
@@ -324,7 +334,7 @@ pub(super) fn parse_header(stream: &[u8]) -> Result<Origin, HeaderError> {
         return Err(HeaderError::NotOne);
     }
     let version = u32_at(stream, VERSION_OFFSET);
-    if version != FORMAT_VERSION {
+    if !(FORMAT_PLAIN..=FORMAT_VERSION).contains(&version) {
         return Err(HeaderError::Version(version));
     }
     Ok(Origin {
@@ -349,9 +359,10 @@ pub(super) fn write_row(row: &Row, stream: &mut impl Sink) {
     stream.put(&row.bytes);
 }
 
-pub(super) fn write_version(version: &StateVersion<'_>, stream: &mut impl Sink) {
+pub(super) fn write_version(version: &StateVersion<'_>, form: Form, stream: &mut impl Sink) {
     let mut head = [0; VERSION_HEAD_BYTES];
     head[KIND_OFFSET] = KIND_VERSION;
+    head[FORM_OFFSET] = form as u8;
     put(&mut head, KEY_LENGTH_OFFSET, &length_of(version.key));
     put(&mut head, VALUE_LENGTH_OFFSET, &length_of(version.value));
     put(&mut head, SUB_OFFSET, &version.revision.sub.to_le_bytes());
@@ -396,7 +407,7 @@ pub(super) fn is_version(stream: &[u8]) -> bool {
 /// An item of the stream.
 pub(super) enum Item<'a> {
     Row { table: u16, bytes: &'a [u8] },
-    Version(StateVersion<'a>),
+    Version(StateVersion<'a>, Form),
     End(End),
 }
 
@@ -418,12 +429,13 @@ pub(super) fn parse_item(
     if stream.len() < head_bytes {
         return Ok(None);
     }
-    let named = if kind == KIND_ROW {
-        ROW_TABLE_OFFSET
-    } else {
-        KEY_LENGTH_OFFSET
+    let unnamed = match kind {
+        KIND_ROW => KIND_OFFSET + 1..ROW_TABLE_OFFSET,
+        KIND_VERSION => FORM_OFFSET + 1..KEY_LENGTH_OFFSET,
+        _ => KIND_OFFSET + 1..END_CHECKSUM_OFFSET,
     };
-    if stream[KIND_OFFSET + 1..named].iter().any(|&byte| byte != 0) {
+    let form = Form::from_number(stream[FORM_OFFSET]).ok_or(ItemError::Kind(kind))?;
+    if stream[unnamed].iter().any(|&byte| byte != 0) {
         return Err(ItemError::Kind(kind));
     }
     let length_at = |offset| u32_at(stream, offset) as usize;
@@ -446,17 +458,20 @@ pub(super) fn parse_item(
             table: u16_at(stream, ROW_TABLE_OFFSET),
             bytes,
         },
-        KIND_VERSION => Item::Version(StateVersion {
-            key: bytes,
-            revision: Revision {
-                main: number(MAIN_OFFSET),
-                sub: u32_at(stream, SUB_OFFSET),
+        KIND_VERSION => Item::Version(
+            StateVersion {
+                key: bytes,
+                revision: Revision {
+                    main: number(MAIN_OFFSET),
+                    sub: u32_at(stream, SUB_OFFSET),
+                },
+                create: number(CREATE_OFFSET),
+                version: number(COUNT_OFFSET),
+                lease: crate::base::LeaseId(number(LEASE_OFFSET)),
+                value,
             },
-            create: number(CREATE_OFFSET),
-            version: number(COUNT_OFFSET),
-            lease: crate::base::LeaseId(number(LEASE_OFFSET)),
-            value,
-        }),
+            form,
+        ),
         _ => Item::End(End {
             checksum: u32_at(stream, END_CHECKSUM_OFFSET),
             rows: u64_at(stream, END_ROWS_OFFSET),

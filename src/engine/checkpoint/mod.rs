@@ -1,9 +1,9 @@
 //! Checkpoints: a shard's committed state at one index, as bytes. They are written in slices while writes go on, and
 //! read back with every byte checked.
 //!
-//! Owns the form of the file. Must never touch one: it hands out blocks and is handed blocks. The same state gives the
-//! same bytes wherever and whenever it is written. A member's identity, its salt and the progress of its reclaim are
-//! not in it, so members can compare checkpoints and continue each other's transfers. It knows versions of keys, and
+//! Owns the form of the file. Must never touch one: it hands out blocks and is handed blocks. A member's identity, its salt
+//! and the progress of its reclaim are not in it. Packed values are written as memory holds them, so the files of two members
+//! may differ. It knows versions of keys, and
 //! rows of tables with a meaning for the shard only. Written on the shard's core; read on any thread.
 //!
 //! ```text

@@ -26,7 +26,7 @@ pub enum CheckpointError {
     NotOne,
     /// A checkpoint of another format.
     #[error(
-        "unsupported checkpoint format version {version}; this program reads version {FORMAT_VERSION}"
+        "unsupported checkpoint format version {version}; this program reads versions up to {FORMAT_VERSION}"
     )]
     Version {
         /// The version found.
@@ -195,12 +195,12 @@ impl Reader {
                     table,
                     bytes: bytes.to_vec(),
                 }),
-                Found::Version(version) => {
+                Found::Version(version, form) => {
                     let size = (version.key.len() + version.value.len()) as u64;
                     *state_bytes += size + KEY_OVERHEAD_BYTES + VERSION_OVERHEAD_BYTES;
                     *has_large_values |= size > ENTRY_SIZE_BYTES_MAX;
                     if let Some(state) = state {
-                        state.push(&version)?;
+                        state.push_stored(&version, form)?;
                     }
                 }
             }

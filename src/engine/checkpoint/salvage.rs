@@ -143,7 +143,7 @@ impl Salvager {
     }
 
     fn is_valid(&self, item: &Item<'_>) -> bool {
-        let Item::Version(version) = item else {
+        let Item::Version(version, _) = item else {
             return true;
         };
         let main = version.revision.main;
@@ -156,7 +156,7 @@ impl Salvager {
     fn begins_with_item(&self, mut stream: &[u8], is_last: bool) -> Option<bool> {
         for count in 0..CONFIRMING_VERSIONS {
             match parse_item(stream, ITEM_BYTES_MAX) {
-                Ok(Some((item @ Item::Version(_), size))) if self.is_valid(&item) => {
+                Ok(Some((item @ Item::Version(..), size))) if self.is_valid(&item) => {
                     stream = &stream[size..];
                 }
                 Ok(Some((
@@ -186,10 +186,10 @@ impl Salvager {
                 self.has_all_rows |= matches!(table, TABLE_LEASES | TABLE_V2);
                 each(Found::Row { table, bytes });
             }
-            Item::Version(version) => {
+            Item::Version(version, form) => {
                 self.counted.versions += 1;
                 self.has_all_rows = true;
-                each(Found::Version(version));
+                each(Found::Version(version, form));
             }
             Item::End(end) => {
                 self.counted.checksum = self.checksum.finish();
@@ -318,9 +318,9 @@ mod tests {
                 end += match &found {
                     Found::Origin(_) => STREAM_HEADER_BYTES,
                     Found::Row { bytes, .. } => ROW_HEAD_BYTES + bytes.len(),
-                    Found::Version(one) => VERSION_HEAD_BYTES + one.key.len() + one.value.len(),
+                    Found::Version(one, _) => VERSION_HEAD_BYTES + one.key.len() + one.value.len(),
                 };
-                if let Found::Version(version) = found
+                if let Found::Version(version, _) = found
                     && (first_block..end.div_ceil(BLOCK_BODY_BYTES))
                         .all(|block| !lost.contains(&block))
                 {
@@ -336,7 +336,7 @@ mod tests {
     fn salvage(mut file: Vec<u8>) -> (Versions, Losses) {
         let (mut salvager, mut versions) = (Salvager::new(Index(9)), Vec::new());
         let mut each = |found: Found<'_>| {
-            if let Found::Version(version) = found {
+            if let Found::Version(version, _) = found {
                 versions.push((version.revision.main, version.value.to_vec()));
             }
         };

@@ -10,6 +10,7 @@ use crate::checkpoint::format::{
     parse_item,
 };
 use crate::checkpoint::read::{CheckpointError, parse_origin};
+use crate::keyspace::Form;
 use crate::keyspace::state::StateVersion;
 
 /// The largest item: a key and its value, and the item's head.
@@ -27,8 +28,8 @@ pub enum Found<'a> {
         /// The row.
         bytes: &'a [u8],
     },
-    /// Version of a key.
-    Version(StateVersion<'a>),
+    /// Version of a key, with its value in this form.
+    Version(StateVersion<'a>, Form),
 }
 
 /// A checkpoint being read: [`Self::push`] for every block in order, then [`Self::finish`].
@@ -163,9 +164,9 @@ impl Scanner {
                 self.counted.rows += 1;
                 Some(Found::Row { table, bytes })
             }
-            Item::Version(version) => {
+            Item::Version(version, form) => {
                 self.counted.versions += 1;
-                Some(Found::Version(version))
+                Some(Found::Version(version, form))
             }
             Item::End(end) => {
                 self.counted.checksum = self.checksum.finish();

@@ -151,7 +151,7 @@ impl Writer {
     pub fn new(origin: Origin, walk: StateWalk, rows: &[Row]) -> Writer {
         assert_eq!(origin.mark, walk.mark(), "another walk than the origin's");
         let mut stream = Stream::default();
-        write_header(&origin, &mut stream);
+        write_header(&origin, walk.shows_packed(), &mut stream);
         for row in rows {
             stream.add_row(row);
         }
@@ -211,8 +211,8 @@ impl Writer {
             }
         }
         if !stream.has_block() && !self.walk.is_done() {
-            self.walk.run(keyspace, steps, &mut |version| {
-                write_version(&version, stream);
+            self.walk.run(keyspace, steps, &mut |version, form| {
+                write_version(&version, form, stream);
                 stream.end.versions += 1;
                 if stream.has_block() {
                     ControlFlow::Break(())

@@ -6,6 +6,7 @@
 
 use bytes::{Bytes, BytesMut};
 
+use super::packed::Plain;
 use super::record::Record;
 use super::request::KeyValue;
 use crate::base::LeaseId;
@@ -37,12 +38,18 @@ pub(super) struct Packer {
 }
 
 impl Packer {
-    /// A version of a key, as one of many in an answer.
-    pub(super) fn pack(&mut self, key: &[u8], record: &Record, parts: Parts) -> KeyValue {
-        let value = match record.value() {
-            _ if !parts.value => Bytes::new(),
-            value if value.len() >= ANSWER_VALUE_SHARED_BYTES_MIN => record.share_value(),
-            value => self.copy(value),
+    /// A version of a key, as one of many in an answer. `plain` is called only if the answer shows its value.
+    pub(super) fn pack<'a>(
+        &mut self,
+        key: &[u8],
+        record: &Record,
+        parts: Parts,
+        plain: impl FnOnce() -> Plain<'a>,
+    ) -> KeyValue {
+        let value = match parts.value.then(plain) {
+            None => Bytes::new(),
+            Some(plain) if is_shared(&plain) => plain.share_value(),
+            Some(plain) => self.copy(plain.value()),
         };
         key_value(self.copy(key), value, record, parts)
     }
@@ -59,21 +66,26 @@ impl Packer {
 }
 
 /// The only version of an answer.
-pub(super) fn single(key: Bytes, record: &Record, parts: Parts) -> KeyValue {
-    let value = if parts.value {
-        value(record)
-    } else {
-        Bytes::new()
-    };
-    key_value(key, value, record, parts)
+pub(super) fn single<'a>(
+    key: Bytes,
+    record: &Record,
+    parts: Parts,
+    plain: impl FnOnce() -> Plain<'a>,
+) -> KeyValue {
+    let value = parts.value.then(|| value(plain()));
+    key_value(key, value.unwrap_or_default(), record, parts)
 }
 
 /// A value on its own.
-pub(super) fn value(record: &Record) -> Bytes {
-    match record.value() {
-        value if value.len() >= ANSWER_VALUE_SHARED_BYTES_MIN => record.share_value(),
-        value => Bytes::copy_from_slice(value),
+pub(super) fn value(plain: Plain<'_>) -> Bytes {
+    match is_shared(&plain) {
+        true => plain.share_value(),
+        false => Bytes::copy_from_slice(plain.value()),
     }
+}
+
+fn is_shared(plain: &Plain<'_>) -> bool {
+    plain.value().len() >= ANSWER_VALUE_SHARED_BYTES_MIN
 }
 
 fn key_value(key: Bytes, value: Bytes, record: &Record, parts: Parts) -> KeyValue {
@@ -101,7 +113,7 @@ impl KeyValue {
             self.version,
             self.lease.0,
         ];
-        message_size([&self.key, &self.value], numbers)
+        message_size([self.key.len(), self.value.len()], numbers)
     }
 
     /// Returns the memory that it keeps allocated.
@@ -113,19 +125,19 @@ impl KeyValue {
 
 /// Returns the [`KeyValue::wire_size`] of a version, without packing it.
 pub(super) fn wire_size(key: &[u8], record: &Record, parts: Parts) -> usize {
-    let value = if parts.value { record.value() } else { &[] };
+    let value = if parts.value { record.value_bytes() } else { 0 };
     let lease = if parts.lease { record.lease().0 } else { 0 };
     message_size(
-        [key, value],
+        [key.len(), value],
         [record.create(), record.main(), record.version(), lease],
     )
 }
 
 /// Each field has a tag of one byte, and zeros are not written.
-fn message_size(texts: [&[u8]; 2], numbers: [i64; 4]) -> usize {
-    let texts = texts.into_iter().filter(|text| !text.is_empty());
+fn message_size(text_sizes: [usize; 2], numbers: [i64; 4]) -> usize {
+    let texts = text_sizes.into_iter().filter(|size| *size > 0);
     let numbers = numbers.into_iter().filter(|number| *number != 0);
-    let texts = texts.map(|text| field_size(text.len()));
+    let texts = texts.map(field_size);
     let numbers = numbers.map(|number| 1 + varint_size(number.cast_unsigned()));
     texts.chain(numbers).sum()
 }

@@ -19,16 +19,14 @@ use super::history::ChangeKind;
 use super::leases::Grant;
 use super::leases::lease_of;
 use super::range::Scan;
-use super::record::{Key, Record};
+use super::record::{Form, Key, Record};
 use super::request::{DeleteRangeResponse, PutResponse, ResponseOp, TxnResponse};
 use super::revision::{Revision, View};
 use super::span::Span;
 use super::steps::{DELETE_STEPS, PUT_STEPS, REBUILD_STEPS, Steps};
 use super::txn::{Script, Step};
 use super::versions::VersionsMut;
-use super::{
-    Busy, Keyspace, Mark, TruncateJob, VERSION_OVERHEAD_BYTES, key_bytes, v2, version_bytes,
-};
+use super::{Busy, Keyspace, Mark, TruncateJob, VERSION_OVERHEAD_BYTES, key_bytes, v2};
 use crate::base::planted::Defect;
 use crate::base::{Index, LeaseId};
 
@@ -438,7 +436,12 @@ impl ApplyJob {
         (self.before, self.sub) = (version.main.to_native() - 1, version.sub.to_native());
         let at = self.next_revision();
         let numbers = (version.create.to_native(), version.version.to_native());
-        let record = Record::restored(at, numbers, LeaseId(version.lease.to_native()), value);
+        let record = Record::restored(
+            at,
+            numbers,
+            LeaseId(version.lease.to_native()),
+            (Form::Plain, value),
+        );
         self.digest.version(key, &record);
         let pushed = keyspace.push_record(key, record);
         keyspace.history.push_any(at, pushed.key, pushed.kind);
@@ -473,7 +476,9 @@ impl ApplyJob {
             left = lease_of(newest);
             if prev_kv && let Some(live) = newest.filter(|newest| newest.is_live()) {
                 let key = Bytes::copy_from_slice(key);
-                response.prev_kv = Some(Box::new(answer::single(key, live, Parts::ALL)));
+                response.prev_kv = Some(Box::new(answer::single(key, live, Parts::ALL, || {
+                    live.newest_plain(&keyspace.codec)
+                })));
             }
             let record = make(newest);
             digest.version(key, &record);
@@ -501,8 +506,8 @@ impl ApplyJob {
     ) -> bool {
         if !matches!(self.active, Active::Undo(_)) {
             let at = self.next_revision();
-            if let Some(record) = keyspace.rebuild(difference, at) {
-                let size = record.value().len();
+            if let Some((record, previous)) = keyspace.rebuild(difference, at) {
+                let size = record.value_bytes();
                 let charge = keyspace.reclaim.charge();
                 steps.take_many(REBUILD_STEPS + PUT_STEPS + Steps::of_bytes(size) + charge);
                 keyspace.tally.differences += 1;
@@ -515,6 +520,8 @@ impl ApplyJob {
                     prev_kv,
                 };
                 self.put(keyspace, put, |_| record);
+                let (_, key) = keyspace.history.newest().expect("the put is a change");
+                keyspace.packing.note_update(key.clone(), at, previous);
                 return true;
             }
             (self.active, self.sub) = (Active::Undo(TruncateJob::to_head(keyspace)), 0);
@@ -533,7 +540,7 @@ impl ApplyJob {
         let record = Record::tombstone(at);
         self.digest.version(key.bytes(), &record);
         let pushed = keyspace.keys.push(key.bytes(), |_| record);
-        keyspace.size_bytes += version_bytes(&[]);
+        keyspace.size_bytes += VERSION_OVERHEAD_BYTES;
         keyspace.tally.deletions += 1;
         keyspace.leases.moved(key, lease, LeaseId(0));
         keyspace.history.push(at, pushed.key, pushed.kind);
@@ -552,6 +559,7 @@ impl ApplyJob {
             reclaim,
             size_bytes,
             leases,
+            codec,
             ..
         } = keyspace;
         let Deletion {
@@ -569,16 +577,19 @@ impl ApplyJob {
             if versions.newest().is_live() {
                 steps.take_many(DELETE_STEPS - 1 + reclaim.charge());
                 if *prev_kv {
+                    let newest = versions.newest();
+                    steps.take_many(newest.expand_steps());
+                    let plain = || newest.newest_plain(codec);
                     response
                         .prev_kvs
-                        .push(packer.pack(key.bytes(), versions.newest(), Parts::ALL));
+                        .push(packer.pack(key.bytes(), newest, Parts::ALL, plain));
                 }
                 let at = self.next_revision();
                 let record = Record::tombstone(at);
                 self.digest.version(key.bytes(), &record);
                 leases.moved(key, versions.newest().lease(), LeaseId(0));
                 versions.push(record);
-                *size_bytes += version_bytes(&[]);
+                *size_bytes += VERSION_OVERHEAD_BYTES;
                 history.push(at, key.clone(), ChangeKind::Deleted);
                 response.deleted += 1;
             }

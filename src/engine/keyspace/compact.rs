@@ -17,7 +17,6 @@ use super::record::Key;
 use super::revision::{FLOOR_NONE, Revision};
 use super::steps::{RECLAIM_STEPS, SWEEP_STEPS, Steps};
 use super::sweep::Sweep;
-use super::versions::Versions;
 use crate::base::limits::{
     RECLAIM_CHANGES_PER_VERSION, RECLAIM_UNPAID_CHANGES_MAX, SLICE_STEPS_MAX,
 };
@@ -340,8 +339,8 @@ impl Keyspace {
             return false;
         };
         if !self.snapshots.is_empty() {
-            let successor = self.keys.find(key.bytes()).map(Versions::oldest);
-            self.snapshots.retain(key, &record, successor);
+            self.snapshots
+                .retain(key, &record, self.keys.find(key.bytes()));
         }
         self.forget(key.bytes(), &record, key_gone);
         self.tally.reclaimed += 1;

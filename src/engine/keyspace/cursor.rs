@@ -23,6 +23,7 @@ use super::record::{Key, Record};
 use super::request::{KeyValue, RangeResponse};
 use super::span::Span;
 use super::steps::{PACK_STEPS, SORT_STEPS, Steps};
+use super::versions::Versions;
 use crate::base::limits::{CURSOR_LEG_STEPS, CURSOR_PAGE_BYTES};
 
 /// Keys of a response that are still in the keyspace.
@@ -126,17 +127,20 @@ impl Cursor {
         CURSOR_PAGE_BYTES + self.rest.largest_bytes
     }
 
-    /// Returns the most memory that this cursor takes for sorting, from its first leg to its end.
+    /// Returns the most memory that this cursor takes for sorting keys, from its first leg to its end.
     #[must_use]
     pub fn sort_bytes(&self) -> usize {
         self.sort_bytes
     }
 
-    /// Returns the part of [`Cursor::sort_bytes`] that is certain. Filters may drop the keys that no leg has visited.
+    /// Returns the part of [`Cursor::sort_bytes`] that is certain, and the values that a sort has expanded so far. Filters
+    /// may drop the keys that no leg has visited.
     #[must_use]
     pub fn sort_bytes_min(&self) -> usize {
         match &self.scan {
-            Some(scan) => scan.filtered_sort_bytes().unwrap_or(self.sort_bytes),
+            Some(scan) => {
+                scan.filtered_sort_bytes().unwrap_or(self.sort_bytes) + scan.expanded_bytes()
+            }
             None => 0,
         }
     }
@@ -242,8 +246,11 @@ impl Page {
             ..
         } = rest;
         // Returns whether the page is complete.
-        let mut add = |key: &Key, record: &Record, steps: &mut Steps| {
-            let kv = self.packer.pack(key.bytes(), record, *parts);
+        let mut add = |key: &Key, versions: Versions<'_>, record: &Record, steps: &mut Steps| {
+            let kv = self.packer.pack(key.bytes(), record, *parts, || {
+                steps.take_many(record.expand_steps());
+                record.plain(|| versions.after(record), &keyspace.codec)
+            });
             steps.take_many(PACK_STEPS + Steps::of_bytes(kv.value.len()));
             *count -= 1;
             *size_bytes -= answer::field_size(kv.wire_size());
@@ -257,8 +264,10 @@ impl Page {
                 while !is_complete && steps.take_many(SORT_STEPS) {
                     let key = keys.pop_front().expect("the keys were counted");
                     let versions = keyspace.keys.find(key.bytes());
-                    let record = versions.and_then(|versions| versions.live_at(at));
-                    is_complete = add(&key, record.expect("the revision is pinned"), steps);
+                    let live =
+                        versions.and_then(|versions| Some((versions, versions.live_at(at)?)));
+                    let (versions, record) = live.expect("the revision is pinned");
+                    is_complete = add(&key, versions, record, steps);
                 }
             }
             Order::ByKey {
@@ -271,7 +280,7 @@ impl Page {
                         return ControlFlow::Break(Bound::Included(()));
                     }
                     let record = versions.live_at(at).filter(|record| filters.pass(record));
-                    is_complete = record.is_some_and(|record| add(key, record, steps));
+                    is_complete = record.is_some_and(|record| add(key, versions, record, steps));
                     match is_complete {
                         true => ControlFlow::Break(Bound::Excluded(())),
                         false => ControlFlow::Continue(()),

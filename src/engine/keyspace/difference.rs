@@ -52,10 +52,13 @@ impl ArchivedDifference {
     }
 
     /// Returns the value, or `None` if `base` does not give it.
-    pub(crate) fn rebuild(&self, base: &[u8], codec: &mut Codec) -> Option<Vec<u8>> {
-        let mut value = vec![0; self.value_bytes()?];
-        (codec.expand(&self.frame, base, &mut value) && xxh3_64(&value) == self.checksum)
-            .then_some(value)
+    pub(crate) fn rebuild(&self, base: &[u8], codec: &Codec) -> Option<Vec<u8>> {
+        codec.expand_checked(
+            &self.frame,
+            base,
+            self.value_bytes()?,
+            self.checksum.to_native(),
+        )
     }
 }
 
@@ -120,8 +123,13 @@ impl Keyspace {
             if earlier.put_of(key).is_some() || is_deleted {
                 continue;
             }
-            steps.take_many(DIFFERENCE_STEPS + Steps::of_bytes(value.len() + base.value().len()));
-            let frame = verified_frame(value, base, &mut self.codec);
+            steps.take_many(DIFFERENCE_STEPS + Steps::of_bytes(value.len() + base.value_bytes()));
+            let base = base.newest_plain(&self.codec);
+            let frame = self
+                .codec
+                .compress_verified(value, base.value(), value.len() / 2);
+            // The base is checked last, so that a bit which flips meanwhile is noticed too.
+            let frame = frame.filter(|_| base.is_intact());
             attempts.note(frame.is_some());
             found.extend(frame.map(|frame| {
                 let difference = Difference {
@@ -142,19 +150,24 @@ impl Keyspace {
         saved_bytes
     }
 
-    /// Returns the version that a difference makes of its key's newest one, or `None` if that has the wrong value.
+    /// Returns the version that a difference makes of its key's newest one, with the revision and the size of that base.
+    /// `None` if the base has the wrong value.
     pub(super) fn rebuild(
-        &mut self,
+        &self,
         difference: &ArchivedDifference,
         at: Revision,
-    ) -> Option<Record> {
-        let base = self.keys.find(&difference.key)?.newest();
+    ) -> Option<(Record, (Revision, usize))> {
+        let base = self
+            .keys
+            .find(&difference.key)?
+            .newest()
+            .newest_plain(&self.codec);
         let (lease, mut is_complete) = (difference.lease.to_native(), false);
         let record = base.next(at, lease, difference.value_bytes()?, |value| {
             is_complete = self.codec.expand(&difference.frame, base.value(), value);
         });
         (is_complete && base.is_live() && record.checksum() == difference.checksum)
-            .then_some(record)
+            .then(|| (record, (base.revision(), base.value_bytes())))
     }
 
     /// Flips a bit in the newest value of a key, as bad memory would. Returns whether that value can be a base. For tests.
@@ -162,7 +175,7 @@ impl Keyspace {
         let mut is_base = false;
         let span = Span::new(Bytes::copy_from_slice(key), Bytes::new());
         self.keys.scan_mut(&span, |_, versions| {
-            is_base = versions.newest().value().len() >= DIFFERENCE_VALUE_BYTES_MIN;
+            is_base = versions.newest().value_bytes() >= DIFFERENCE_VALUE_BYTES_MIN;
             for newest in versions
                 .since_mut(Some(versions.newest().revision()))
                 .filter(|_| is_base)
@@ -197,20 +210,11 @@ fn text_bytes(effect: &Effect) -> usize {
 /// Returns whether `value` may be logged as the difference from this version. zstd reads all of a base, so that must not be
 /// much larger than the value.
 fn suits(newest: &Record, value: &[u8]) -> bool {
-    (DIFFERENCE_VALUE_BYTES_MIN..=2 * value.len()).contains(&newest.value().len())
+    (DIFFERENCE_VALUE_BYTES_MIN..=2 * value.len()).contains(&newest.value_bytes())
         && (newest.version() + 1) % WHOLE_VERSION_INTERVAL != 0
 }
 
-/// Returns a frame of at most half the size, from which every intact member gets `value`.
-fn verified_frame(value: &[u8], base: &Record, codec: &mut Codec) -> Option<Vec<u8>> {
-    let frame = codec.compress(value, base.value(), value.len() / 2)?;
-    let mut rebuilt = vec![0; value.len()];
-    // The base is checked last, so that a bit which flips meanwhile is noticed too.
-    (codec.expand(&frame, base.value(), &mut rebuilt) && rebuilt == value && base.is_intact())
-        .then_some(frame)
-}
-
-/// Recent attempts of a leader for each kind of key. Kinds with the same hash share a place.
+/// Recent attempts for each kind of key. Kinds with the same hash share a place.
 #[derive(Debug)]
 pub(super) struct AttemptTable(Box<[Attempts; 256]>);
 
@@ -221,7 +225,7 @@ impl Default for AttemptTable {
 }
 
 impl AttemptTable {
-    fn of(&mut self, key: &[u8]) -> &mut Attempts {
+    pub(super) fn of(&mut self, key: &[u8]) -> &mut Attempts {
         let (mut end, mut count) = (0, 0);
         for (at, byte) in key.iter().enumerate() {
             if *byte == b'/' {
@@ -238,19 +242,19 @@ impl AttemptTable {
 /// Back-off for values that do not shrink, such as encrypted ones. A few misses among hits skip nothing. After 64 misses in
 /// a row, one put in 256 is tried.
 #[derive(Clone, Copy, Debug, Default)]
-struct Attempts {
+pub(super) struct Attempts {
     misses: u8,
     skips: u8,
 }
 
 impl Attempts {
-    fn skips_next(&mut self) -> bool {
+    pub(super) fn skips_next(&mut self) -> bool {
         let skips = self.skips;
         self.skips = skips.saturating_sub(1);
         skips > 0
     }
 
-    fn note(&mut self, is_hit: bool) {
+    pub(super) fn note(&mut self, is_hit: bool) {
         self.misses = if is_hit {
             0
         } else {

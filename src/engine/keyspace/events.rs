@@ -184,7 +184,7 @@ impl EventReader {
             }
             place += 1;
             if self.span.contains(key.bytes()) {
-                if !self.add(keyspace, key) {
+                if !self.add(keyspace, key, steps) {
                     return true;
                 }
                 continue;
@@ -245,7 +245,7 @@ impl EventReader {
                 self.merge = Some(merge);
                 return false;
             }
-            if !self.add(keyspace, &key) {
+            if !self.add(keyspace, &key, steps) {
                 return true;
             }
             let after = Revision {
@@ -263,9 +263,15 @@ impl EventReader {
     }
 
     /// Adds the event of the next change. If it does not fit, ends the page and returns false.
-    fn add(&mut self, keyspace: &Keyspace, key: &Key) -> bool {
+    fn add(&mut self, keyspace: &Keyspace, key: &Key, steps: &mut Steps) -> bool {
         let with_previous = self.with_previous && self.next.main > self.floor;
-        let event = keyspace.event(self.next, key.bytes(), with_previous, &mut self.packer);
+        let event = keyspace.event(
+            self.next,
+            key.bytes(),
+            with_previous,
+            &mut self.packer,
+            steps,
+        );
         self.bytes += event.size_bytes();
         match self.events.first() {
             Some(first) if self.bytes > self.bytes_max => {
@@ -300,14 +306,32 @@ impl Keyspace {
         pin.filter(is_in_force).map_or(floor, Pin::revision)
     }
 
-    fn event(&self, revision: Revision, key: &[u8], prev_kv: bool, packer: &mut Packer) -> Event {
-        let versions = self
-            .keys
-            .find(key)
-            .expect("a change from the floor on has its version");
-        let record = versions
-            .written_at(revision)
-            .expect("a change from the floor on has its version");
+    fn event(
+        &self,
+        revision: Revision,
+        key: &[u8],
+        prev_kv: bool,
+        packer: &mut Packer,
+        steps: &mut Steps,
+    ) -> Event {
+        let (versions, record) = self.written_at(key, revision);
+        steps.take_many(record.expand_steps());
+        let plain = versions.plain(record, &self.codec);
+        let prev = prev_kv.then(|| versions.live_at(revision.main - 1));
+        let prev_kv = prev.flatten().map(|prev| {
+            steps.take_many(prev.expand_steps());
+            // Its chain ends at the value that is expanded already.
+            let newer = || {
+                versions.after(prev).map(|next| {
+                    if next.revision() == revision {
+                        &*plain
+                    } else {
+                        next
+                    }
+                })
+            };
+            packer.pack(key, prev, Parts::ALL, || prev.plain(newer, &self.codec))
+        });
         let deleted = !record.is_live();
         let kv = if deleted {
             KeyValue {
@@ -316,16 +340,13 @@ impl Keyspace {
                 ..KeyValue::default()
             }
         } else {
-            packer.pack(key, record, Parts::ALL)
+            packer.pack(key, record, Parts::ALL, || plain)
         };
-        let prev = prev_kv
-            .then(|| versions.live_at(revision.main - 1))
-            .flatten();
         Event {
             revision,
             deleted,
             kv,
-            prev_kv: prev.map(|prev| packer.pack(key, prev, Parts::ALL)),
+            prev_kv,
         }
     }
 }

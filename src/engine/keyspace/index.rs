@@ -145,6 +145,13 @@ impl KeyIndex {
         }
     }
 
+    /// Lets `update` replace versions of a key by equal ones, if the key is held.
+    pub(super) fn update(&mut self, key: &[u8], update: impl FnOnce(&mut VersionsMut<'_>)) {
+        if let Ok(place) = self.locate(key) {
+            self.change(place, |_, versions| update(versions));
+        }
+    }
+
     /// Takes the newest version of a key off, for a truncation; tells whether the key is gone.
     pub(super) fn pop_newest(&mut self, key: &[u8], revision: Revision) -> Option<(Record, bool)> {
         let place = self.locate(key).ok()?;

@@ -15,6 +15,7 @@ pub mod revision;
 pub mod steps;
 
 pub mod codec;
+pub mod packed;
 mod record;
 pub(crate) mod span;
 
@@ -33,6 +34,7 @@ pub mod prefetch;
 pub mod txn;
 
 pub mod difference;
+mod packing;
 
 pub mod apply;
 pub mod auth;
@@ -69,8 +71,10 @@ use digest::Digest;
 use history::History;
 use index::{KeyIndex, Pushed};
 use leases::{Grant, Lease, LeaseTimer, Leases, lease_of};
+use packing::Packing;
+pub use record::Form;
 use record::Record;
-use revision::{FIRST_MAIN, FLOOR_NONE, View};
+use revision::{FIRST_MAIN, FLOOR_NONE, Revision, View};
 use snapshots::Snapshots;
 use steps::{Steps, TRUNCATE_STEPS};
 use versions::Versions;
@@ -120,6 +124,8 @@ pub struct Tally {
     pub saved_bytes: u64,
     /// Part of `puts` that was logged as differences.
     pub differences: u64,
+    /// Versions that were packed after an update.
+    pub packed: u64,
     pub deletions: u64,
     pub leases_granted: u64,
     pub leases_ended: u64,
@@ -153,6 +159,7 @@ pub struct Keyspace {
     reclaim: Reclaim,
     codec: Codec,
     attempts: AttemptTable,
+    packing: Packing,
     tally: Tally,
     size_bytes: u64,
     /// Sum of all that was subtracted from `size_bytes`.
@@ -192,6 +199,7 @@ impl Keyspace {
             snapshots: Snapshots::default(),
             reclaim: Reclaim::default(),
             codec: Codec::default(),
+            packing: Packing::default(),
             attempts: AttemptTable::default(),
             size_bytes: 0,
             freed_bytes: 0,
@@ -222,7 +230,7 @@ impl Keyspace {
             .keys
             .find(key)
             .and_then(|versions| versions.live_at(self.committed_revision()));
-        record.map_or(0, |record| record.value().len() as u64)
+        record.map_or(0, |record| record.value_bytes() as u64)
     }
 
     /// Returns the memory of a response with the committed keys of a range. Stops after `limit` keys, deleted or not, or
@@ -243,7 +251,7 @@ impl Keyspace {
             }
             (*visits, limit) = (*visits - 1, limit - 1);
             if let Some(record) = versions.live_at(self.committed_revision()) {
-                size += size_of::<request::KeyValue>() + key.bytes().len() + record.value().len();
+                size += size_of::<request::KeyValue>() + key.bytes().len() + record.value_bytes();
             }
             ControlFlow::Continue(())
         });
@@ -429,7 +437,7 @@ impl Keyspace {
             v2: std::mem::take(&mut self.v2),
             ..Keyspace::new()
         };
-        self.size_bytes = 0;
+        (self.size_bytes, self.packing) = (0, Packing::default());
         self.reclaim = Reclaim::done(self.compacted_revision(), 0);
         if taken.shares_leases() {
             self.share_leases();
@@ -459,10 +467,18 @@ impl Keyspace {
         self.marks.back().expect("the committed mark is kept")
     }
 
+    /// Returns the version of a change in the history, with all versions of its key.
+    fn written_at(&self, key: &[u8], revision: Revision) -> (Versions<'_>, &Record) {
+        let versions = self.keys.find(key);
+        let found = versions.and_then(|versions| Some((versions, versions.written_at(revision)?)));
+        found.expect("a change from the floor on has its version")
+    }
+
     /// Adds a finished record as the newest version of its key. The caller adds it to the history.
     fn push_record(&mut self, key: &[u8], record: Record) -> Pushed {
-        let (lease, size_bytes) = (record.lease(), version_bytes(record.value()));
+        let (lease, size_bytes) = (record.lease(), version_bytes(&record));
         let mut left = LeaseId(0);
+        self.packing.packed_away_bytes += record.packed_away_bytes();
         let pushed = self.keys.push(key, |newest| {
             left = lease_of(newest);
             record
@@ -474,7 +490,8 @@ impl Keyspace {
 
     /// Accounts for a version that is no longer held.
     fn forget(&mut self, key: &[u8], record: &Record, key_gone: bool) {
-        let bytes = version_bytes(record.value()) + if key_gone { key_bytes(key) } else { 0 };
+        let bytes = version_bytes(record) + if key_gone { key_bytes(key) } else { 0 };
+        self.packing.packed_away_bytes -= record.packed_away_bytes();
         self.size_bytes -= bytes;
         self.freed_bytes += bytes;
     }
@@ -484,8 +501,8 @@ fn key_bytes(key: &[u8]) -> u64 {
     key.len() as u64 + KEY_OVERHEAD_BYTES
 }
 
-fn version_bytes(value: &[u8]) -> u64 {
-    value.len() as u64 + VERSION_OVERHEAD_BYTES
+fn version_bytes(record: &Record) -> u64 {
+    record.value_bytes() as u64 + VERSION_OVERHEAD_BYTES
 }
 
 /// Takes the keyspace back to an index, because the log's tail was cut there.
@@ -542,6 +559,7 @@ impl TruncateJob {
             let left = keyspace.keys.find(key.bytes()).map(Versions::newest);
             let lease = lease_of(left);
             keyspace.leases.moved(&key, record.lease(), lease);
+            keyspace.packing.truncate(revision);
             keyspace.forget(key.bytes(), &record, key_gone);
         }
         keyspace.busy = Busy::Free;

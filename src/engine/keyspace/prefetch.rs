@@ -156,7 +156,7 @@ pub(super) fn prefetch_versions(leaf: &Leaf, at: usize) {
 #[inline]
 pub(super) fn prefetch_value(record: &Record) {
     for line in record
-        .value()
+        .stored()
         .chunks(CACHE_LINE_BYTES)
         .take(VALUE_LINES_MAX)
     {

@@ -12,11 +12,12 @@ use std::ops::{Bound, ControlFlow};
 
 use super::Keyspace;
 use super::answer::{self, Packer, Parts};
+use super::codec::Codec;
 use super::compact::Pin;
 use super::count::{CountJob, Counted};
 use super::cursor::{self, Cursor, Order, Selection};
-use super::index::KeyIndex;
-use super::record::{Key, Record};
+use super::packed::{Bases, Plain};
+use super::record::{Form, Key, Record};
 use super::request::{KeyValue, KeyspaceError, RangeRequest, RangeResponse, SortOrder, SortTarget};
 use super::span::Span;
 use super::steps::{EMIT_STEPS, PACK_STEPS, SORT_STEPS, Steps};
@@ -41,6 +42,8 @@ pub struct RangeJob {
     scan: Scan,
     /// None for a single key, which was read at creation.
     pin: Option<Pin>,
+    /// Steps in which the value of that key was expanded.
+    unpaid_steps: usize,
 }
 
 impl RangeJob {
@@ -57,8 +60,9 @@ impl RangeJob {
             at => at,
         };
         let mut scan = Scan::new(request, at);
+        let mut steps = Steps::new(1);
         let pin = if scan.span.point().is_some() {
-            scan.walk(&keyspace.keys, &mut Steps::new(1));
+            scan.walk(keyspace, &mut steps);
             None
         } else {
             Some(keyspace.pins.pin(at))
@@ -67,11 +71,13 @@ impl RangeJob {
             revision,
             scan,
             pin,
+            unpaid_steps: steps.overdraft(),
         })
     }
 
     /// Works for what is left of the slice; the answer when it is complete.
     pub fn run(&mut self, keyspace: &Keyspace, steps: &mut Steps) -> Option<RangeResult> {
+        steps.take_many(std::mem::take(&mut self.unpaid_steps));
         let response = self.scan.run(keyspace, steps)?;
         self.pin = None;
         Some(RangeResult {
@@ -143,6 +149,7 @@ impl Scan {
                 .map_or(usize::MAX, |bytes| bytes as usize),
             measured: None,
             sorted: BTreeMap::new(),
+            expanded_bytes: 0,
             matched: 0,
             count: 0,
         };
@@ -196,6 +203,11 @@ impl Scan {
         (collector.filters.any()).then_some(collector.sorted.len() * SORTED_KEY_BYTES)
     }
 
+    /// Returns the memory of the values that were expanded for the sort.
+    pub(super) fn expanded_bytes(&self) -> usize {
+        self.collector.expanded_bytes
+    }
+
     /// Drops the packed keys, and returns the cursor that will find them again.
     #[cold]
     fn make_cursor(&mut self, keyspace: &Keyspace) -> Cursor {
@@ -226,9 +238,9 @@ impl Scan {
     fn work(&mut self, keyspace: &Keyspace, steps: &mut Steps) -> bool {
         loop {
             let goes_on = match &self.phase {
-                Phase::Select | Phase::Visit => self.walk(&keyspace.keys, steps),
+                Phase::Select | Phase::Visit => self.walk(keyspace, steps),
                 Phase::Count(_) => self.count(keyspace, steps),
-                Phase::Emit => return self.collector.emit(steps),
+                Phase::Emit => return self.collector.emit(&keyspace.codec, steps),
             };
             if !goes_on {
                 return false;
@@ -263,7 +275,8 @@ impl Scan {
     }
 
     /// Visits keys for what is left of the slice; whether this phase is complete.
-    fn walk(&mut self, keys: &KeyIndex, steps: &mut Steps) -> bool {
+    fn walk(&mut self, keyspace: &Keyspace, steps: &mut Steps) -> bool {
+        let Keyspace { keys, codec, .. } = keyspace;
         let Scan {
             span, collector, ..
         } = self;
@@ -271,17 +284,20 @@ impl Scan {
             if !steps.take() {
                 return false;
             }
-            if let Some(record) = keys
-                .find(key)
-                .and_then(|versions| versions.live_at(collector.at))
+            if let Some(versions) = keys.find(key)
+                && let Some(record) = versions.live_at(collector.at)
             {
                 match collector.admit(record) {
                     Admission::Direct => {
-                        collector
-                            .kvs
-                            .push(answer::single(key.clone(), record, collector.parts));
+                        let kv = answer::single(key.clone(), record, collector.parts, || {
+                            steps.take_many(record.expand_steps());
+                            versions.plain(record, codec)
+                        });
+                        collector.kvs.push(kv);
                     }
-                    Admission::Ranked => collector.rank(&Key::new(key), record),
+                    Admission::Ranked => {
+                        collector.rank(&Key::new(key), versions, record, codec, steps);
+                    }
                     Admission::Refused => {}
                 }
             }
@@ -294,7 +310,7 @@ impl Scan {
             if !steps.take() {
                 return ControlFlow::Break(Bound::Included(()));
             }
-            collector.visit(key, versions, steps);
+            collector.visit(key, versions, codec, steps);
             settled = selects && collector.is_settled();
             match settled {
                 true => ControlFlow::Break(Bound::Excluded(())),
@@ -372,25 +388,30 @@ struct Collector {
     measured: Option<Box<Selection>>,
     /// The best `limit` candidates so far, best first, equal ones in key order. Kept in order all the
     /// time: sorting a million keys at the end could not be cut into slices.
-    sorted: BTreeMap<(Rank, Key), Record>,
+    sorted: BTreeMap<(Rank, Key), (Record, Bases)>,
+    /// Size of the values in `sorted` that are expanded.
+    expanded_bytes: usize,
     /// Keys that passed the filters.
     matched: usize,
     count: i64,
 }
 
 impl Collector {
-    fn visit(&mut self, key: &Key, versions: Versions<'_>, steps: &mut Steps) {
+    fn visit(&mut self, key: &Key, versions: Versions<'_>, codec: &Codec, steps: &mut Steps) {
         if let Some(record) = versions.live_at(self.at) {
             match self.admit(record) {
                 Admission::Direct => {
                     if self.measured.is_none() {
-                        steps.take_many(PACK_STEPS + Steps::of_bytes(record.value().len()));
+                        steps.take_many(PACK_STEPS + Steps::of_bytes(record.value_bytes()));
                     }
-                    self.add(key, record);
+                    self.add(key, record, || {
+                        steps.take_many(record.expand_steps());
+                        versions.plain(record, codec)
+                    });
                 }
                 Admission::Ranked => {
                     steps.take_many(SORT_STEPS);
-                    self.rank(key, record);
+                    self.rank(key, versions, record, codec, steps);
                 }
                 Admission::Refused => {}
             }
@@ -398,18 +419,19 @@ impl Collector {
     }
 
     /// Adds the next key of the response.
-    fn add(&mut self, key: &Key, record: &Record) {
+    fn add<'a>(&mut self, key: &Key, record: &Record, plain: impl FnOnce() -> Plain<'a>) {
         if let Some(selection) = &mut self.measured {
             return selection.add(key, record);
         }
-        let kv = self.packer.pack(key.bytes(), record, self.parts);
+        let kv = self.packer.pack(key.bytes(), record, self.parts, plain);
         self.packed_bytes += kv.held_bytes();
         self.kvs.push(kv);
     }
 
     /// Whether the response is to become a cursor. A single key is as small as a request.
     fn is_too_large(&self) -> bool {
-        self.packed_bytes + self.sorted.len() * SORTED_KEY_BYTES > self.whole_bytes_max
+        self.packed_bytes + self.expanded_bytes + self.sorted.len() * SORTED_KEY_BYTES
+            > self.whole_bytes_max
             && self.kvs.len() + self.sorted.len() > 1
     }
 
@@ -432,12 +454,23 @@ impl Collector {
         }
     }
 
-    fn rank(&mut self, key: &Key, record: &Record) {
+    fn rank(
+        &mut self,
+        key: &Key,
+        versions: Versions<'_>,
+        record: &Record,
+        codec: &Codec,
+        steps: &mut Steps,
+    ) {
         let target = match self.sort {
             Some(SortTarget::Version) => Target::Number(record.version()),
             Some(SortTarget::Create) => Target::Number(record.create()),
             Some(SortTarget::Mod) => Target::Number(record.main()),
-            Some(SortTarget::Value) => Target::Value(record.clone()),
+            Some(SortTarget::Value) => {
+                steps.take_many(record.expand_steps());
+                self.expanded_bytes += expanded_bytes(record);
+                Target::Value(versions.plain(record, codec).into_owned())
+            }
             Some(SortTarget::Key) | None => return,
         };
         let rank = if self.descend {
@@ -445,15 +478,20 @@ impl Collector {
         } else {
             Rank::Ascending(target)
         };
-        self.sorted.insert((rank, key.clone()), record.clone());
-        if self.sorted.len() > self.limit {
-            // The worst can never be in the answer.
-            self.sorted.pop_last();
+        let bases = Bases::new(record, || versions.after(record));
+        self.sorted
+            .insert((rank, key.clone()), (record.clone(), bases));
+        // The worst can never be in the answer.
+        if self.sorted.len() > self.limit
+            && let Some(((rank, _), (worst, _))) = self.sorted.pop_last()
+            && rank.into_value().is_some()
+        {
+            self.expanded_bytes -= expanded_bytes(&worst);
         }
     }
 
     /// Moves sorted versions into the answer; whether all are there.
-    fn emit(&mut self, steps: &mut Steps) -> bool {
+    fn emit(&mut self, codec: &Codec, steps: &mut Steps) -> bool {
         if self.kvs.capacity() == 0 && self.measured.is_none() {
             // Growing would move all of a large answer at once.
             self.kvs.reserve_exact(self.sorted.len());
@@ -462,8 +500,15 @@ impl Collector {
             if !steps.take_many(EMIT_STEPS) {
                 return false;
             }
-            let ((_, key), record) = self.sorted.pop_first().expect("it is not empty");
-            self.add(&key, &record);
+            let ((rank, key), (record, bases)) = self.sorted.pop_first().expect("it is not empty");
+            let plain = rank.into_value();
+            self.expanded_bytes -= plain.as_ref().map_or(0, |_| expanded_bytes(&record));
+            self.add(&key, &record, || {
+                plain.unwrap_or_else(|| {
+                    steps.take_many(record.expand_steps());
+                    record.plain(|| bases.iter(), codec)
+                })
+            });
         }
         true
     }
@@ -485,11 +530,26 @@ enum Rank {
     Descending(Reverse<Target>),
 }
 
+impl Rank {
+    fn into_value(self) -> Option<Plain<'static>> {
+        match self {
+            Rank::Ascending(Target::Value(plain))
+            | Rank::Descending(Reverse(Target::Value(plain))) => Some(plain),
+            _ => None,
+        }
+    }
+}
+
+/// Returns the memory that a plain copy of a version adds.
+fn expanded_bytes(record: &Record) -> usize {
+    usize::from(record.form() != Form::Plain) * record.value_bytes()
+}
+
 /// Sort key of a response that is not sorted by key.
 #[derive(Clone, Debug)]
 enum Target {
     Number(i64),
-    Value(Record),
+    Value(Plain<'static>),
 }
 
 impl Ord for Target {

@@ -7,7 +7,6 @@ use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::fmt;
 
-use bytes::Bytes;
 use triomphe::{Arc, ThinArc};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -87,13 +86,13 @@ struct Stamp {
 ///
 /// ```text
 /// place  main: 40 bits | sub: 22 bits | shape: 2 bits
-/// life   main - create: 32 bits | version: 32 bits, zero in a tombstone
+/// life   main - create: 32 bits | form: 2 bits | version: 30 bits, zero in a tombstone
 /// ```
 ///
 /// What else a shape needs stands before the value. The numbers of a store that writes 10,000 transactions
 /// a second fit for three years; what does not fit is stored whole.
 #[derive(Clone, Copy)]
-struct Packed {
+struct Words {
     place: u64,
     life: u64,
 }
@@ -102,19 +101,39 @@ struct Packed {
 const SHAPE_PLAIN: u64 = 0;
 /// The lease stands before the value.
 const SHAPE_LEASED: u64 = 1;
-/// Nothing is in the two words; the whole stamp stands before the value.
+/// Only the form is in the two words; the whole stamp stands before the value.
 const SHAPE_WIDE: u64 = 2;
 
 const SHAPE_BITS: u32 = 2;
 pub(super) const SUB_BITS: u32 = 22;
 const MAIN_BITS: u32 = u64::BITS - SUB_BITS - SHAPE_BITS;
 
+const VERSION_BITS: u32 = 30;
+
 const LEASED_PREFIX_BYTES: usize = 8;
 /// Main, create, version, lease and sub.
 const WIDE_PREFIX_BYTES: usize = 4 * 8 + 4;
 
-/// Follows a value that is large enough to become the base of a difference.
+/// Follows a packed value, and a plain one that is large enough to become the base of a difference.
 const CHECKSUM_BYTES: usize = 8;
+
+/// Way in which a value is stored. Checkpoints use these numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Form {
+    Plain = 0,
+    /// Compressed without a base.
+    Alone = 1,
+    /// Compressed with the key's next version as its base.
+    Difference = 2,
+}
+
+impl Form {
+    pub(crate) fn from_number(number: u8) -> Option<Form> {
+        [Form::Plain, Form::Alone, Form::Difference]
+            .get(usize::from(number))
+            .copied()
+    }
+}
 
 impl Stamp {
     /// Returns the stamp of the put that follows the key's newest version so far.
@@ -133,9 +152,9 @@ impl Stamp {
     }
 }
 
-impl Packed {
+impl Words {
     /// The two words of a stamp, but for the lease; `None` when they cannot hold it.
-    fn of(stamp: &Stamp) -> Option<Packed> {
+    fn of(stamp: &Stamp) -> Option<Words> {
         let main = u64::try_from(stamp.main).ok()?;
         let version = u32::try_from(stamp.version).ok()?;
         let behind = match stamp.create {
@@ -146,9 +165,10 @@ impl Packed {
             }
             _ => return None,
         };
-        let fits = main < 1 << MAIN_BITS && stamp.sub < 1 << SUB_BITS;
+        let fits =
+            version < 1 << VERSION_BITS && main < 1 << MAIN_BITS && stamp.sub < 1 << SUB_BITS;
         let place = (main << SUB_BITS | u64::from(stamp.sub)) << SHAPE_BITS;
-        fits.then_some(Packed {
+        fits.then_some(Words {
             place,
             life: u64::from(behind) << 32 | u64::from(version),
         })
@@ -175,7 +195,7 @@ impl Packed {
     }
 
     fn version(self) -> i64 {
-        i64::from(self.life as u32)
+        i64::from(self.life as u32 & ((1 << VERSION_BITS) - 1))
     }
 
     fn create(self) -> i64 {
@@ -188,7 +208,7 @@ impl Packed {
 
 /// One version of a key: a value with its revisions and lease, or a tombstone.
 #[derive(Clone)]
-pub(super) struct Record(ThinArc<Packed, u8>);
+pub(super) struct Record(ThinArc<Words, u8>);
 
 impl Record {
     /// The version that a put makes out of the key's newest version so far.
@@ -204,7 +224,22 @@ impl Record {
         value_bytes: usize,
         fill: impl FnOnce(&mut [u8]),
     ) -> Record {
-        Record::filled(&Stamp::of_put(Some(self), at, lease), value_bytes, fill)
+        Record::filled(
+            &Stamp::of_put(Some(self), at, lease),
+            Form::Plain,
+            value_bytes,
+            fill,
+        )
+    }
+
+    /// Returns the same version in another form. `fill` writes its stored bytes.
+    pub(super) fn with_stored(
+        &self,
+        form: Form,
+        size_bytes: usize,
+        fill: impl FnOnce(&mut [u8]),
+    ) -> Record {
+        Record::filled(&self.stamp(), form, size_bytes, fill)
     }
 
     /// The version that a deletion makes.
@@ -225,7 +260,7 @@ impl Record {
         at: Revision,
         (create, version): (i64, i64),
         lease: LeaseId,
-        value: &[u8],
+        (form, stored): (Form, &[u8]),
     ) -> Record {
         let stamp = Stamp {
             main: at.main,
@@ -234,44 +269,57 @@ impl Record {
             lease: lease.0,
             sub: at.sub,
         };
-        Record::new(&stamp, value)
+        match form {
+            Form::Plain => Record::new(&stamp, stored),
+            _ => Record::filled(&stamp, form, stored.len(), |room| {
+                room.copy_from_slice(stored)
+            }),
+        }
     }
 
     fn new(stamp: &Stamp, value: &[u8]) -> Record {
-        match Packed::of(stamp) {
-            Some(packed) if stamp.lease == 0 && value.len() < DIFFERENCE_VALUE_BYTES_MIN => {
-                Record(ThinArc::from_header_and_slice(packed, value))
+        match Words::of(stamp) {
+            Some(words) if stamp.lease == 0 && value.len() < DIFFERENCE_VALUE_BYTES_MIN => {
+                Record(ThinArc::from_header_and_slice(words, value))
             }
-            _ => Record::filled(stamp, value.len(), |room| room.copy_from_slice(value)),
+            _ => Record::filled(stamp, Form::Plain, value.len(), |room| {
+                room.copy_from_slice(value)
+            }),
         }
     }
 
     /// Lays out the prefix of the shape, the value that `fill` writes, and its checksum.
-    fn filled(stamp: &Stamp, value_bytes: usize, fill: impl FnOnce(&mut [u8])) -> Record {
+    fn filled(
+        stamp: &Stamp,
+        form: Form,
+        value_bytes: usize,
+        fill: impl FnOnce(&mut [u8]),
+    ) -> Record {
         let mut prefix = [0; WIDE_PREFIX_BYTES];
-        let packed = match Packed::of(stamp) {
-            Some(packed) if stamp.lease == 0 => packed,
-            Some(packed) => {
+        let mut words = match Words::of(stamp) {
+            Some(words) if stamp.lease == 0 => words,
+            Some(words) => {
                 prefix[..LEASED_PREFIX_BYTES].copy_from_slice(&stamp.lease.to_le_bytes());
-                let place = packed.place | SHAPE_LEASED;
-                Packed { place, ..packed }
+                let place = words.place | SHAPE_LEASED;
+                Words { place, ..words }
             }
             None => {
-                let words = [stamp.main, stamp.create, stamp.version, stamp.lease];
-                for (slot, word) in prefix.chunks_exact_mut(8).zip(words) {
+                let numbers = [stamp.main, stamp.create, stamp.version, stamp.lease];
+                for (slot, word) in prefix.chunks_exact_mut(8).zip(numbers) {
                     slot.copy_from_slice(&word.to_le_bytes());
                 }
                 prefix[4 * 8..].copy_from_slice(&stamp.sub.to_le_bytes());
-                Packed {
+                Words {
                     place: SHAPE_WIDE,
                     life: 0,
                 }
             }
         };
-        let prefix = &prefix[..packed.prefix_bytes()];
-        let has_checksum = value_bytes >= DIFFERENCE_VALUE_BYTES_MIN;
+        words.life |= (form as u64) << VERSION_BITS;
+        let prefix = &prefix[..words.prefix_bytes()];
+        let has_checksum = form != Form::Plain || value_bytes >= DIFFERENCE_VALUE_BYTES_MIN;
         let size = prefix.len() + value_bytes + usize::from(has_checksum) * CHECKSUM_BYTES;
-        let mut record = ThinArc::from_header_and_iter(packed, (0..size).map(|_| 0));
+        let mut record = ThinArc::from_header_and_iter(words, (0..size).map(|_| 0));
         record.with_arc_mut(|record| {
             let bytes = Arc::get_mut(record).expect("no other handle exists");
             let (before, rest) = bytes.slice_mut().split_at_mut(prefix.len());
@@ -292,7 +340,7 @@ impl Record {
 
     /// Returns the same version in a new allocation.
     pub(super) fn duplicate(&self) -> Record {
-        Record(ThinArc::from_header_and_slice(self.packed(), &self.0.slice))
+        Record(ThinArc::from_header_and_slice(self.words(), &self.0.slice))
     }
 
     /// Loads this handle, but not the version.
@@ -302,16 +350,16 @@ impl Record {
 
     /// Loads the fields of the version. No branch depends on them, so the processor does not wait.
     pub(super) fn prefetch(&self) {
-        std::hint::black_box(self.packed().place);
+        std::hint::black_box(self.words().place);
     }
 
-    fn packed(&self) -> Packed {
+    fn words(&self) -> Words {
         self.0.header.header
     }
 
     /// The whole stamp, when that is how it is stored.
     fn wide(&self) -> Option<Stamp> {
-        (self.packed().shape() == SHAPE_WIDE).then(|| {
+        (self.words().shape() == SHAPE_WIDE).then(|| {
             let prefix = &self.0.slice[..WIDE_PREFIX_BYTES];
             Stamp {
                 main: word(prefix, 0),
@@ -325,13 +373,13 @@ impl Record {
 
     pub(super) fn main(&self) -> i64 {
         self.wide()
-            .map_or_else(|| self.packed().main(), |wide| wide.main)
+            .map_or_else(|| self.words().main(), |wide| wide.main)
     }
 
     pub(super) fn revision(&self) -> Revision {
         let sub = self
             .wide()
-            .map_or_else(|| self.packed().sub(), |wide| wide.sub);
+            .map_or_else(|| self.words().sub(), |wide| wide.sub);
         Revision {
             main: self.main(),
             sub,
@@ -344,34 +392,45 @@ impl Record {
 
     pub(super) fn create(&self) -> i64 {
         self.wide()
-            .map_or_else(|| self.packed().create(), |wide| wide.create)
+            .map_or_else(|| self.words().create(), |wide| wide.create)
     }
 
     pub(super) fn version(&self) -> i64 {
         self.wide()
-            .map_or_else(|| self.packed().version(), |wide| wide.version)
+            .map_or_else(|| self.words().version(), |wide| wide.version)
     }
 
     pub(super) fn lease(&self) -> LeaseId {
-        LeaseId(match self.packed().shape() {
+        LeaseId(match self.words().shape() {
             SHAPE_PLAIN => 0,
             SHAPE_LEASED => word(&self.0.slice, 0),
             _ => word(&self.0.slice, 3),
         })
     }
 
-    pub(super) fn value(&self) -> &[u8] {
+    #[inline]
+    pub(super) fn form(&self) -> Form {
+        match self.words().life as u32 >> VERSION_BITS {
+            0 => Form::Plain,
+            1 => Form::Alone,
+            _ => Form::Difference,
+        }
+    }
+
+    /// Returns the value in its [`Form`]. Readers of the value go through [`Plain`](super::packed::Plain).
+    #[inline]
+    pub(super) fn stored(&self) -> &[u8] {
         self.parts().0
     }
 
-    /// Returns the XXH3-64 that the value had when it was written. For a small value, that is computed now.
+    /// Returns the XXH3-64 that the stored bytes had when they were written. For a small value, that is computed now.
     #[inline]
     pub(super) fn checksum(&self) -> u64 {
         let (value, checksum) = self.parts();
         checksum.map_or_else(|| xxh3_64(value), |bytes| u64::from_le_bytes(*bytes))
     }
 
-    /// Returns whether the value still has its checksum.
+    /// Returns whether the stored bytes still have their checksum.
     pub(super) fn is_intact(&self) -> bool {
         let (value, checksum) = self.parts();
         checksum.is_none_or(|bytes| *bytes == xxh3_64(value).to_le_bytes())
@@ -379,9 +438,11 @@ impl Record {
 
     #[inline]
     fn parts(&self) -> (&[u8], Option<&[u8; CHECKSUM_BYTES]>) {
-        let rest = &self.0.slice[self.packed().prefix_bytes()..];
+        let rest = &self.0.slice[self.words().prefix_bytes()..];
         match rest.split_last_chunk() {
-            Some((value, checksum)) if value.len() >= DIFFERENCE_VALUE_BYTES_MIN => {
+            Some((value, checksum))
+                if value.len() >= DIFFERENCE_VALUE_BYTES_MIN || self.form() != Form::Plain =>
+            {
                 (value, Some(checksum))
             }
             _ => (rest, None),
@@ -391,15 +452,9 @@ impl Record {
     /// Returns a copy with one bit of the value flipped, as bad memory would leave it.
     pub(super) fn corrupted(&self, bit: usize) -> Record {
         let mut bytes = self.0.slice.to_vec();
-        let value = &mut bytes[self.packed().prefix_bytes()..][..self.value().len()];
+        let value = &mut bytes[self.words().prefix_bytes()..][..self.stored().len()];
         value[bit / 8 % value.len()] ^= 1 << (bit % 8);
-        Record(ThinArc::from_header_and_slice(self.packed(), &bytes))
-    }
-
-    /// The value without copying it: the bytes live until the last holder, here or on another core,
-    /// lets go.
-    pub(super) fn share_value(&self) -> Bytes {
-        Bytes::from_owner(SharedValue(self.clone()))
+        Record(ThinArc::from_header_and_slice(self.words(), &bytes))
     }
 
     fn stamp(&self) -> Stamp {
@@ -422,16 +477,7 @@ fn word(prefix: &[u8], at: usize) -> i64 {
 
 impl fmt::Debug for Record {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} {}", self.stamp(), self.value().escape_ascii())
-    }
-}
-
-/// Keeps a version alive behind a [`Bytes`] of its value.
-struct SharedValue(Record);
-
-impl AsRef<[u8]> for SharedValue {
-    fn as_ref(&self) -> &[u8] {
-        self.0.value()
+        write!(f, "{:?} {}", self.stamp(), self.stored().escape_ascii())
     }
 }
 
@@ -449,11 +495,14 @@ mod tests {
             let record = Record::new(&stamp, value);
             assert_eq!(record.checksum(), xxh3_64(value));
             assert!(record.is_intact() && (size < large || !record.corrupted(size).is_intact()));
-            assert_eq!(record.packed().shape(), expected, "{stamp:?}");
+            assert_eq!(record.words().shape(), expected, "{stamp:?}");
             assert_eq!(record.stamp(), stamp);
-            assert_eq!(record.value(), value);
+            assert_eq!(record.stored(), value);
             assert_eq!(record.is_live(), stamp.create != 0);
-            assert_eq!(record.share_value(), value);
+            let packed =
+                record.with_stored(Form::Difference, size, |room| room.copy_from_slice(value));
+            assert_eq!((packed.stamp(), packed.form()), (stamp, Form::Difference));
+            assert!(packed.stored() == value && packed.is_intact());
         }
     }
 
@@ -475,7 +524,7 @@ mod tests {
         let main = (1 << MAIN_BITS) - 1;
         let sub = (1 << SUB_BITS) - 1;
         let behind = i64::from(u32::MAX);
-        let version = i64::from(u32::MAX);
+        let version = (1 << VERSION_BITS) - 1;
         check(put, SHAPE_PLAIN);
         check(tombstone, SHAPE_PLAIN);
         let last = Stamp {
@@ -555,7 +604,7 @@ mod tests {
     #[test]
     fn header_size() {
         let counts = 2 * size_of::<usize>();
-        assert_eq!(size_of::<Packed>() + counts, HEADER_BYTES);
+        assert_eq!(size_of::<Words>() + counts, HEADER_BYTES);
         assert_eq!(size_of::<Record>(), size_of::<usize>());
     }
 }

@@ -131,7 +131,7 @@ impl Mover {
     }
 
     fn record(&mut self, record: &mut Record) {
-        if !self.admit(record.value().len()) {
+        if !self.admit(record.stored().len()) {
             return;
         }
         match record.is_shared() {
@@ -190,7 +190,7 @@ mod tests {
             for record in versions.all() {
                 let changed = history.key(history.seek(record.revision()));
                 assert_eq!(changed.map(|key| key.bytes().as_ptr()), Some(address));
-                found.push((address, record.value().as_ptr(), record.value().len()));
+                found.push((address, record.stored().as_ptr(), record.stored().len()));
             }
             ControlFlow::Continue(())
         });

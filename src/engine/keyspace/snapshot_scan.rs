@@ -13,10 +13,11 @@
 use std::ops::{Bound, ControlFlow, Range};
 
 use super::leases::StoredLease;
+use super::packed::HeldVersion;
 use super::prefetch::{PREFETCH_KEYS_MAX, prefetch_versions};
 use super::record::{Key, Record};
 use super::revision::{FIRST_MAIN, Revision};
-use super::snapshots::{HeldVersion, OpenSnapshot, SnapshotEnded, SnapshotHandle, group_of};
+use super::snapshots::{OpenSnapshot, SnapshotEnded, SnapshotHandle, group_of};
 use super::span::Span;
 use super::state::StateMark;
 use super::steps::{PACK_STEPS, Steps};
@@ -206,7 +207,9 @@ impl SnapshotScan {
             && wanted.contains(&base.revision())
         {
             steps.take();
-            self.batch.versions.push(HeldVersion::new(key, base));
+            self.batch
+                .versions
+                .push(HeldVersion::of(key, base, versions));
         }
         let from = wanted.start.max(next.unwrap_or(first_of(open.floor)));
         let older = versions.older().map_or_else(Default::default, |older| {
@@ -228,7 +231,9 @@ impl SnapshotScan {
             if !steps.take() {
                 return ControlFlow::Break(Some(record.revision()));
             }
-            self.batch.versions.push(HeldVersion::new(key, record));
+            self.batch
+                .versions
+                .push(HeldVersion::of(key, record, versions));
         }
         ControlFlow::Continue(())
     }

@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, Ordering};
 use std::time::Duration;
 
 use super::leases::WalkOwner;
-use super::prefetch::prefetch_value;
+use super::packed::{Bases, HeldVersion};
 use super::record::{Key, Record};
-use super::state::StateVersion;
 use super::steps::{SWEEP_STEPS, Steps};
+use super::versions::Versions;
 use super::{Keyspace, version_bytes};
 use crate::base::limits::SNAPSHOT_WRITE_WAIT_MAX;
 
@@ -44,13 +44,6 @@ pub enum SnapshotEnded {
         "the snapshot was ended, because this member lags and replaces its data with the leader's checkpoint. Save it again"
     )]
     Replaced = 2,
-}
-
-/// Version with its key. It stays in memory as long as this handle exists.
-#[derive(Clone, Debug)]
-pub struct HeldVersion {
-    key: Key,
-    pub(super) record: Record,
 }
 
 #[derive(Debug, Default)]
@@ -111,34 +104,8 @@ impl SnapshotHandle {
 }
 
 impl HeldVersion {
-    pub(super) fn new(key: &Key, record: &Record) -> HeldVersion {
-        HeldVersion {
-            key: key.clone(),
-            record: record.clone(),
-        }
-    }
-
-    #[inline]
-    #[must_use]
-    pub fn version(&self) -> StateVersion<'_> {
-        StateVersion::of(self.key.bytes(), &self.record)
-    }
-
-    /// Loads the key and the fields into the processor's caches. The loads of consecutive calls overlap.
-    #[inline]
-    pub fn prefetch(&self) {
-        self.key.prefetch();
-        self.record.prefetch();
-    }
-
-    /// Loads the begin of the value, after [`HeldVersion::prefetch`].
-    #[inline]
-    pub fn prefetch_value(&self) {
-        prefetch_value(&self.record);
-    }
-
     fn size_bytes(&self) -> u64 {
-        version_bytes(self.record.value()) + self.key.bytes().len() as u64
+        version_bytes(&self.record) + self.key.bytes().len() as u64
     }
 }
 
@@ -175,17 +142,21 @@ impl Snapshots {
         }
     }
 
-    /// Offers a version that reclaim has removed. `successor` is the next version of its key.
+    /// Offers a version that reclaim has removed. `newer` are the versions that its key still has.
     #[cold]
-    pub(super) fn retain(&mut self, key: &Key, record: &Record, successor: Option<&Record>) {
+    pub(super) fn retain(&mut self, key: &Key, record: &Record, newer: Option<Versions<'_>>) {
         let main = record.main();
         for open in &mut self.open {
             let is_live_at_floor =
-                record.is_live() && successor.is_some_and(|next| next.main() > open.floor);
+                record.is_live() && newer.is_some_and(|newer| newer.oldest().main() > open.floor);
             if (open.handle.first_unsent()..=open.revision).contains(&main)
                 && (main >= open.floor || is_live_at_floor)
             {
-                let version = HeldVersion::new(key, record);
+                let version = HeldVersion {
+                    key: key.clone(),
+                    record: record.clone(),
+                    bases: Bases::new(record, || newer.into_iter().flat_map(Versions::all)),
+                };
                 open.retained_bytes += version.size_bytes();
                 let group = open.retained.entry(group_of(main)).or_default();
                 group.push(version);

@@ -1,8 +1,8 @@
 //! The whole committed state, version by version: walked out of a keyspace in slices while writes go
 //! on, and put together again from such a walk.
 //!
-//! What a walk shows depends on the log alone: not on what came after its index, not on how far reclaim
-//! had come. So every member that walks at one index shows the same. Runs on the shard's core; what it
+//! The versions that a walk shows depend on the log alone: not on what came after its index, not on how far reclaim
+//! had come. Only the forms of packed values differ between members. Runs on the shard's core; what it
 //! is put together from may come from outside, and is checked before it is believed.
 //!
 //! ```text
@@ -20,11 +20,15 @@ use bytes::Bytes;
 use super::compact::{Pin, Reclaim};
 use super::digest::Digest;
 use super::leases::{StoredLease, WalkOwner};
-use super::record::{Key, Record};
+use super::packed::PackedValue;
+use super::packing::may_refer_to;
+use super::record::{Form, Key, Record};
 use super::revision::{FIRST_MAIN, FLOOR_NONE, Revision};
 use super::span::Span;
 use super::steps::Steps;
+use super::versions::Versions;
 use super::{Keyspace, Mark, v2};
+use crate::base::limits::DIFFERENCE_VALUE_BYTES_MIN;
 use crate::base::{Index, LeaseId};
 
 /// To show a version in key order, beside what [`Steps::of_bytes`] says of its value.
@@ -89,14 +93,14 @@ impl<'a> StateVersion<'a> {
     }
 
     #[inline]
-    pub(super) fn of(key: &'a [u8], record: &'a Record) -> StateVersion<'a> {
+    pub(super) fn of(key: &'a [u8], record: &Record, value: &'a [u8]) -> StateVersion<'a> {
         StateVersion {
             key,
             revision: record.revision(),
             create: record.create(),
             version: record.version(),
             lease: record.lease(),
-            value: record.value(),
+            value,
         }
     }
 }
@@ -109,6 +113,8 @@ pub struct StateWalk {
     phase: Phase,
     /// Items of the v2 store that were not shown.
     v2: Option<v2::Walk>,
+    /// Whether packed versions are shown as they are stored.
+    shows_packed: bool,
 }
 
 #[derive(Debug)]
@@ -136,7 +142,22 @@ impl StateWalk {
             pin: Some(pin),
             phase: Phase::Base(Span::ALL),
             v2: keyspace.v2.rows(),
+            shows_packed: false,
         }
+    }
+
+    /// Makes the walk show packed versions as they are stored, if it also shows their base.
+    #[must_use]
+    pub fn with_packed(self, shows_packed: bool) -> StateWalk {
+        StateWalk {
+            shows_packed,
+            ..self
+        }
+    }
+
+    #[must_use]
+    pub fn shows_packed(&self) -> bool {
+        self.shows_packed
     }
 
     /// The state that is walked.
@@ -178,15 +199,36 @@ impl StateWalk {
         &mut self,
         keyspace: &Keyspace,
         steps: &mut Steps,
-        show: &mut dyn FnMut(StateVersion<'_>) -> ControlFlow<()>,
+        show: &mut dyn FnMut(StateVersion<'_>, Form) -> ControlFlow<()>,
     ) {
         let mut corrupt = None;
-        self.walk(keyspace, steps, &mut |key, record| {
+        let (last, shows_packed) = (self.mark.main, self.shows_packed);
+        self.walk(keyspace, steps, &mut |key, versions, record, steps| {
             if !record.is_intact() {
                 corrupt = Some(record.main());
                 return ControlFlow::Break(());
             }
-            show(StateVersion::of(key, record))
+            let is_shown_as_stored = match record.form() {
+                Form::Plain => true,
+                Form::Alone => shows_packed,
+                Form::Difference => {
+                    shows_packed
+                        && versions
+                            .after(record)
+                            .next()
+                            .is_some_and(|base| base.main() <= last)
+                }
+            };
+            if is_shown_as_stored {
+                steps.take_many(Steps::of_bytes(record.stored().len()));
+                return show(
+                    StateVersion::of(key, record, record.stored()),
+                    record.form(),
+                );
+            }
+            steps.take_many(Steps::of_bytes(record.value_bytes()) + record.expand_steps());
+            let plain = versions.plain(record, &keyspace.codec);
+            show(StateVersion::of(key, record, plain.value()), Form::Plain)
         });
         if let Some(revision) = corrupt {
             self.phase = Phase::Corrupt(revision);
@@ -197,7 +239,7 @@ impl StateWalk {
         &mut self,
         keyspace: &Keyspace,
         steps: &mut Steps,
-        show: &mut impl FnMut(&[u8], &Record) -> ControlFlow<()>,
+        show: &mut impl FnMut(&[u8], Versions<'_>, &Record, &mut Steps) -> ControlFlow<()>,
     ) {
         if let Phase::Base(rest) = &mut self.phase {
             if !walk_base(keyspace, self.mark.floor, rest, steps, show) {
@@ -219,16 +261,12 @@ impl StateWalk {
             .filter(|(revision, _)| revision.main <= main)
         {
             keyspace.prefetch_written(*place);
-            let record = keyspace
-                .keys
-                .find(key.bytes())
-                .and_then(|versions| versions.written_at(revision))
-                .expect("a change from the floor on has its version");
-            if !steps.take_many(HISTORY_STEPS + Steps::of_bytes(record.value().len())) {
+            let (versions, record) = keyspace.written_at(key.bytes(), revision);
+            if !steps.take_many(HISTORY_STEPS) {
                 return;
             }
             *place += 1;
-            if show(key.bytes(), record).is_break() {
+            if show(key.bytes(), versions, record, steps).is_break() {
                 return;
             }
         }
@@ -263,7 +301,7 @@ fn walk_base(
     floor: i64,
     rest: &mut Span,
     steps: &mut Steps,
-    show: &mut impl FnMut(&[u8], &Record) -> ControlFlow<()>,
+    show: &mut impl FnMut(&[u8], Versions<'_>, &Record, &mut Steps) -> ControlFlow<()>,
 ) -> bool {
     // Before the first revision nothing was written.
     if floor <= FIRST_MAIN {
@@ -282,8 +320,8 @@ fn walk_base(
         else {
             return ControlFlow::Continue(());
         };
-        steps.take_many(BASE_STEPS + Steps::of_bytes(record.value().len()));
-        if show(key.bytes(), record).is_break() {
+        steps.take_many(BASE_STEPS);
+        if show(key.bytes(), versions, record, steps).is_break() {
             stopped = Some(Bound::Excluded(stop_at(key)));
             return ControlFlow::Break(());
         }
@@ -337,6 +375,12 @@ pub enum StateError {
         /// Time to live.
         ttl_seconds: i64,
     },
+    /// A packed value is invalid, or a difference lacks its base.
+    #[error("a packed value up to revision {} is invalid, or its base is missing", found.main)]
+    Packed {
+        /// Revision at which that was noticed.
+        found: Revision,
+    },
     /// A row of the v2 store is invalid.
     #[error("an item of the v2 store is invalid")]
     V2,
@@ -360,6 +404,10 @@ pub struct StateBuilder {
     base_key: Option<Key>,
     /// The last change of the history, or where it begins.
     last: Revision,
+    /// Keys whose last version so far is a difference.
+    open_chains: u64,
+    /// Whether an update has a large plain value. Then its key may have history to pack.
+    has_plain_updates: bool,
 }
 
 impl StateBuilder {
@@ -381,6 +429,8 @@ impl StateBuilder {
             keyspace: Keyspace::new(),
             last_lease: None,
             base_key: None,
+            open_chains: 0,
+            has_plain_updates: false,
             last: Revision {
                 main: first_change(floor) - 1,
                 sub: 0,
@@ -421,8 +471,23 @@ impl StateBuilder {
     /// # Errors
     /// [`StateError`] when it cannot be the next one.
     pub fn push(&mut self, version: &StateVersion<'_>) -> Result<(), StateError> {
+        self.push_stored(version, Form::Plain)
+    }
+
+    /// Takes the next version, whose value has this form.
+    ///
+    /// # Errors
+    /// [`StateError`] when it cannot be the next one.
+    pub fn push_stored(
+        &mut self,
+        version: &StateVersion<'_>,
+        form: Form,
+    ) -> Result<(), StateError> {
         let found = version.revision;
         check_version(version)?;
+        if form != Form::Plain && PackedValue::parse(version.value).is_none() {
+            return Err(StateError::Packed { found });
+        }
         let in_base = found.main < first_change(self.mark.floor);
         if in_base {
             let begun = self.keyspace.history.newest().is_some();
@@ -448,8 +513,21 @@ impl StateBuilder {
             found,
             (version.create, version.version),
             version.lease,
-            version.value,
+            (form, version.value),
         );
+        if self.open_chains > 0
+            && let Some(before) = self.keyspace.keys.find(version.key).map(Versions::newest)
+            && before.form() == Form::Difference
+        {
+            if !may_refer_to(before, &record) {
+                return Err(StateError::Packed { found });
+            }
+            self.open_chains -= 1;
+        }
+        self.open_chains += u64::from(form == Form::Difference);
+        self.has_plain_updates |= form == Form::Plain
+            && version.version > 1
+            && version.value.len() >= DIFFERENCE_VALUE_BYTES_MIN;
         let pushed = self.keyspace.push_record(version.key, record);
         if in_base {
             self.base_key = Some(pushed.key);
@@ -475,6 +553,9 @@ impl StateBuilder {
             let last = self.last.main;
             return Err(StateError::Short { last, revision });
         }
+        if self.open_chains > 0 {
+            return Err(StateError::Packed { found: self.last });
+        }
         let mark = Mark {
             index,
             main: revision,
@@ -482,6 +563,9 @@ impl StateBuilder {
             digest,
         };
         let mut keyspace = self.keyspace;
+        if self.has_plain_updates {
+            keyspace.packing.plan_pass();
+        }
         keyspace.marks.clear();
         keyspace.marks.push_back(mark);
         keyspace.committed = mark;

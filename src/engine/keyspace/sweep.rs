@@ -56,10 +56,12 @@ impl Sweep {
                 };
                 if !keyspace.snapshots.is_empty() {
                     steps.take();
-                    let successor = versions.held().oldest();
-                    keyspace.snapshots.retain(key, &record, Some(successor));
+                    keyspace
+                        .snapshots
+                        .retain(key, &record, Some(versions.held()));
                 }
-                keyspace.size_bytes -= version_bytes(record.value());
+                keyspace.size_bytes -= version_bytes(&record);
+                keyspace.packing.packed_away_bytes -= record.packed_away_bytes();
                 keyspace.tally.reclaimed += 1;
                 keyspace.tally.swept += 1;
             }

@@ -19,6 +19,7 @@ use self::earlier::LazyEarlier;
 pub use self::usage::WriteLimit;
 use self::usage::{Measurement, Usage};
 use super::answer;
+use super::codec::Codec;
 use super::compact::Pin;
 use super::effects::Effect;
 use super::leases::Grant;
@@ -30,6 +31,7 @@ use super::request::{
 use super::revision::View;
 use super::span::Span;
 use super::steps::{COUNT_STEPS, Steps};
+use super::versions::Versions;
 use super::{Busy, Keyspace};
 use crate::base::LeaseId;
 use crate::base::limits::MOVED_BYTES_MAX;
@@ -213,9 +215,10 @@ impl Keyspace {
 
     /// Returns what a put of a live key could keep of it at main revision `main`.
     fn kept_at(&self, key: &[u8], main: i64) -> Option<Kept> {
-        let record = self.keys.find(key)?.live_at(main)?;
+        let versions = self.keys.find(key)?;
+        let record = versions.live_at(main)?;
         Some(Kept {
-            value: answer::value(record),
+            value: answer::value(versions.plain(record, &self.codec)),
             lease: record.lease().0,
         })
     }
@@ -541,7 +544,7 @@ impl PlanJob {
         let mut count = 0;
         for place in self.earlier.of(&self.effects, steps).puts_in(&span) {
             if let Effect::Put { key, value, .. } = &self.effects[place] {
-                measurement.add(key, value, &mut self.usage);
+                measurement.add(key, value.len(), &mut self.usage);
                 count += 1;
             }
         }
@@ -654,11 +657,9 @@ impl Probe {
             if !steps.take() {
                 return None;
             }
-            let record = keyspace
-                .keys
-                .find(key)
-                .and_then(|versions| versions.live_at(main));
-            return Some(holds(compare, record));
+            let versions = keyspace.keys.find(key);
+            let live = versions.and_then(|versions| Some((versions, versions.live_at(main)?)));
+            return Some(holds(compare, live, &keyspace.codec, steps));
         }
         let mut stopped: Option<Key> = None;
         let mut all_hold = true;
@@ -671,11 +672,11 @@ impl Probe {
                 usage.passed += 1;
                 return ControlFlow::Continue(());
             };
-            let value_steps = value_steps.min(Steps::of_bytes(record.value().len()));
+            let value_steps = value_steps.min(Steps::of_bytes(record.value_bytes()));
             steps.take_many(value_steps);
             usage.read += 1 + value_steps;
             *found = true;
-            all_hold = holds(compare, Some(record));
+            all_hold = holds(compare, Some((versions, record)), &keyspace.codec, steps);
             if all_hold {
                 ControlFlow::Continue(())
             } else {
@@ -686,20 +687,29 @@ impl Probe {
             rest.resume_at(key.bytes());
             return None;
         }
-        Some(all_hold && (*found || holds(compare, None)))
+        Some(all_hold && (*found || holds(compare, None, &keyspace.codec, steps)))
     }
 }
 
 /// Whether one key, or a missing one, satisfies a condition.
-fn holds(compare: &Compare, record: Option<&Record>) -> bool {
+fn holds(
+    compare: &Compare,
+    live: Option<(Versions<'_>, &Record)>,
+    codec: &Codec,
+    steps: &mut Steps,
+) -> bool {
+    let record = live.map(|(_, record)| record);
     let number = |of: fn(&Record) -> i64, given: &i64| record.map_or(0, of).cmp(given);
     let order = match &compare.target {
         CompareTarget::Version(given) => number(Record::version, given),
         CompareTarget::CreateRevision(given) => number(Record::create, given),
         CompareTarget::ModRevision(given) => number(Record::main, given),
         CompareTarget::Lease(given) => number(|record| record.lease().0, given),
-        CompareTarget::Value(given) => match record {
-            Some(record) => record.value().cmp(given.as_ref()),
+        CompareTarget::Value(given) => match live {
+            Some((versions, record)) => {
+                steps.take_many(record.expand_steps());
+                versions.plain(record, codec).value().cmp(given.as_ref())
+            }
             // No value compares to anything, not even as different.
             None => return false,
         },

@@ -148,9 +148,9 @@ impl UsageScan {
                     return ControlFlow::Break(());
                 }
                 sizes.history_versions += 1;
-                sizes.history_bytes += record.value().len() as u64;
+                sizes.history_bytes += record.value_bytes() as u64;
             }
-            let size = (key.len() + last.value().len()) as u64;
+            let size = (key.len() + last.value_bytes()) as u64;
             if last.is_live() {
                 sizes.keys += 1;
                 sizes.bytes += size;

@@ -19,13 +19,15 @@ use super::auth::AuthTable;
 use super::compact::Pin;
 use super::cursor::CursorEnded;
 use super::leases::StoredLease;
+use super::packed::HeldVersion;
 use super::record::{Key, Record};
 use super::request::KeyspaceError;
 use super::revision::{FIRST_MAIN, Revision};
 use super::snapshot_scan::{SnapshotBatch, SnapshotScan};
 use super::span::Span;
-use super::state::{HISTORY_STEPS, StateVersion};
+use super::state::HISTORY_STEPS;
 use super::steps::{PACK_STEPS, Steps};
+use super::versions::Versions;
 use super::{Keyspace, v2};
 use crate::base::LeaseId;
 use crate::base::limits::{CURSOR_LEG_STEPS, MIB};
@@ -83,9 +85,9 @@ enum Phase {
 /// Result of one leg.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
-    changes: Vec<(Key, Record)>,
+    pub changes: Vec<HeldVersion>,
     pub leases: Vec<(LeaseId, StoredLease)>,
-    kept: Vec<(Key, Record)>,
+    pub kept: Vec<HeldVersion>,
     size_bytes: usize,
 }
 
@@ -114,21 +116,9 @@ pub struct ScanJob {
 }
 
 impl Batch {
-    pub fn changes(&self) -> impl Iterator<Item = StateVersion<'_>> {
-        self.changes
-            .iter()
-            .map(|(key, record)| StateVersion::of(key.bytes(), record))
-    }
-
-    pub fn kept(&self) -> impl Iterator<Item = StateVersion<'_>> {
-        self.kept
-            .iter()
-            .map(|(key, record)| StateVersion::of(key.bytes(), record))
-    }
-
-    fn hold(&mut self, key: &Key, record: &Record) -> (Key, Record) {
-        self.size_bytes += key.bytes().len() + record.value().len();
-        (key.clone(), record.clone())
+    fn hold(&mut self, key: &Key, record: &Record, versions: Versions<'_>) -> HeldVersion {
+        self.size_bytes += key.bytes().len() + record.value_bytes();
+        HeldVersion::of(key, record, versions)
     }
 
     fn is_full(&self) -> bool {
@@ -220,11 +210,8 @@ impl VersionScan {
                 return Phase::Changes(place);
             }
             keyspace.prefetch_written(place);
-            let record = keyspace
-                .keys
-                .find(key.bytes())
-                .and_then(|versions| versions.written_at(revision));
-            let held = batch.hold(key, record.expect("the floor is pinned"));
+            let (versions, record) = keyspace.written_at(key.bytes(), revision);
+            let held = batch.hold(key, record, versions);
             batch.changes.push(held);
             place += 1;
         }
@@ -250,7 +237,7 @@ impl VersionScan {
             let live = versions.live_at(self.view);
             self.has_live_key |= live.is_some();
             if let Some(record) = live.filter(|record| record.main() < self.first) {
-                let held = batch.hold(key, record);
+                let held = batch.hold(key, record, versions);
                 batch.kept.push(held);
             }
             ControlFlow::Continue(())

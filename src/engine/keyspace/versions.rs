@@ -226,7 +226,7 @@ impl<'a> Versions<'a> {
     }
 
     /// Returns all versions, oldest first.
-    pub(super) fn all(self) -> impl Iterator<Item = &'a Record> {
+    pub(super) fn all(self) -> impl DoubleEndedIterator<Item = &'a Record> {
         let older = self.older().into_iter().flatten();
         older.chain([self.newest])
     }
@@ -237,6 +237,11 @@ impl<'a> Versions<'a> {
             older.range(older.partition_point(|record| record.revision() < from)..)
         });
         older.chain((self.newest.revision() >= from).then_some(self.newest))
+    }
+
+    /// Returns the versions after one of these, oldest first.
+    pub(super) fn after(self, record: &Record) -> impl Iterator<Item = &'a Record> + use<'a> {
+        self.since(record.revision()).skip(1)
     }
 
     /// Returns the version written first of those that are held.

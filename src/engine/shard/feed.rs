@@ -86,6 +86,7 @@ impl Feed {
             self.from = Some(from);
             self.pin = Some(shard.keyspace().pin_events(from, None));
         }
+        shard.keyspace().note_unfed(self.from);
     }
 
     /// Reads what was committed, in a slice. Returns it once its last revision is whole. `wants_previous` asks for the keys
@@ -128,6 +129,7 @@ impl Feed {
             (from, next, events) = (committed + 1, committed + 1, Vec::new());
         }
         (self.from, self.was_lost, self.has_more) = (Some(next), false, next <= committed);
+        keyspace.note_unfed(self.from);
         let next_pin = keyspace.pin_events(next, self.pin.as_ref());
         Some(Batch {
             shard: shard.id(),

@@ -39,6 +39,8 @@ pub struct Figures {
     pub status: Status,
     pub counts: Counts,
     pub tally: Tally,
+    /// Size of the keyspace with packed values at their stored size.
+    pub stored_bytes: u64,
     /// Writes that wait for their entry, and entries that wait for their commit.
     pub pending_writes: u64,
     pub pending_requests: u64,
@@ -96,6 +98,7 @@ impl Shard {
             has_heap_pass: self.state.heap.has_pass(),
             heap_hole_bytes: self.state.heap.usage.hole_bytes,
             tally: keyspace.tally(),
+            stored_bytes: keyspace.stored_bytes(),
             pending_writes: self.requests.writes.len() as u64
                 + last.saturating_sub(self.raft.commit().0),
             pending_requests: self.requests.pending.len() as u64,

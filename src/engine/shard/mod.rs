@@ -415,6 +415,9 @@ impl Shard {
     #[cold]
     fn tick(&mut self, memory_used_bytes: u64, now: Instant, effects: &mut Effects) {
         self.memory_measured(memory_used_bytes, now);
+        if self.state.may_pack() {
+            self.state.keyspace.allow_packing();
+        }
         self.storage.checkpoints.tick(now);
         self.requests.forwards.tick();
         self.delays.tick(&self.raft, now);

@@ -27,6 +27,11 @@ impl Shard {
             self.identify_waiting();
         }
         let [for_reclaim, for_checkpoint, for_reads] = self.reserve_steps(steps);
+        // Packing a version takes about twice the steps of its put.
+        let for_packing = steps.part(share(
+            self.state.keyspace.packing_lags(),
+            steps.left() * 3 / 4,
+        ));
         self.advance_head(now, steps);
         self.check_rebuilds(now, effects);
         if self.is_fenced() {
@@ -48,6 +53,8 @@ impl Shard {
         if self.state.keyspace.snapshot_count() > 0 || self.state.awaits_snapshots {
             self.limit_snapshots(now);
         }
+        steps.put_back(for_packing);
+        self.state.pack(steps);
         steps.put_back(for_checkpoint);
         self.drive_checkpoints(now, steps, effects);
         if self.group.compare.is_some() {

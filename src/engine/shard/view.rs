@@ -30,14 +30,16 @@ impl Shard {
         !self.is_fenced() && (self.has_awaited_work() || self.background_count() > 0)
     }
 
-    /// Returns whether work is left that is worth a longer turn. A defragmentation is not, unless writes wait for it.
+    /// Returns whether work is left that is worth a longer turn. Defragmentation and packing are not, while they keep up with the writes.
     #[must_use]
     pub fn has_pressing_work(&self) -> bool {
         let state = &self.state;
         let can_wait =
             state.heap.has_pass() && !state.holds_writes() && !state.keyspace.holds_compacted();
+        let packing_can_wait = state.keyspace.has_packing() && !state.keyspace.packing_lags();
         !self.is_fenced()
-            && (self.has_awaited_work() || self.background_count() > usize::from(can_wait))
+            && (self.has_awaited_work()
+                || self.background_count() > usize::from(can_wait) + usize::from(packing_can_wait))
     }
 
     /// Returns the most urgent job that the next turn continues.
@@ -53,7 +55,7 @@ impl Shard {
         } else if self.storage.checkpoints.has_work() {
             Some(Job::Checkpoint)
         } else {
-            self.state.reclaiming.then_some(Job::Reclaim)
+            (self.state.reclaiming || self.state.keyspace.has_packing()).then_some(Job::Reclaim)
         }
     }
 
@@ -104,6 +106,7 @@ impl Shard {
             && self.may_evaluate();
         usize::from(has_timers)
             + usize::from(self.state.reclaiming)
+            + usize::from(self.state.keyspace.has_packing())
             + usize::from(self.storage.checkpoints.has_work())
     }
 

@@ -15,11 +15,12 @@ use kontiki_engine::base::limits::{SLICE_STEPS_MAX, SNAPSHOT_BLOB_BYTES, SNAPSHO
 use kontiki_engine::base::{LeaseId, Term};
 use kontiki_engine::checkpoint::CheckpointId;
 use kontiki_engine::keyspace::auth::AuthTable;
+use kontiki_engine::keyspace::codec::Codec;
 use kontiki_engine::keyspace::leases::StoredLease;
+use kontiki_engine::keyspace::packed::HeldVersion;
 use kontiki_engine::keyspace::prefetch::PREFETCH_KEYS_MAX;
 use kontiki_engine::keyspace::revision::Revision;
 use kontiki_engine::keyspace::snapshot_scan::{SnapshotBatch, SnapshotScan, SnapshotScope};
-use kontiki_engine::keyspace::snapshots::HeldVersion;
 use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::keyspace::{Keyspace, v2};
 
@@ -45,6 +46,7 @@ pub struct Exporter {
     sorted: Lowest<Entry>,
     stage: Stage,
     writer: Writer,
+    codec: Codec,
     /// `None` while the file is being measured.
     layout: Option<Layout>,
     unsent_bytes: u64,
@@ -104,6 +106,7 @@ impl Exporter {
             sorted: Lowest::new(sort_bytes),
             stage: Stage::Scanning,
             writer: Writer::measure(),
+            codec: Codec::default(),
             layout: None,
             unsent_bytes: 0,
             scope,
@@ -153,9 +156,11 @@ impl Exporter {
             let ahead = versions.as_slice().iter().take(PREFETCH_KEYS_MAX);
             ahead.for_each(HeldVersion::prefetch);
             for held in versions.by_ref().take(PREFETCH_KEYS_MAX) {
-                let version = held.version();
-                let (key, size_bytes) =
-                    (RecordKey::of(&version), Record::of(&version).size_bytes());
+                let (version, value_bytes) = held.without_value();
+                let (key, size_bytes) = (
+                    RecordKey::of(&version),
+                    Record::of(&version).size_bytes_with(value_bytes),
+                );
                 self.sorted.offer(key.revision, || Entry {
                     held,
                     record_bytes: u32::try_from(size_bytes).expect("a version is far below 4 GiB"),
@@ -231,7 +236,7 @@ impl Exporter {
         let (writer, scope) = (&mut self.writer, &self.scope);
         match &mut self.stage {
             Stage::Versions(round, has_more) => {
-                put_versions(round, writer);
+                put_versions(round, writer, &self.codec);
                 let next = match round.as_slice().first() {
                     Some((next, _)) => next.main,
                     None if *has_more => {
@@ -302,15 +307,24 @@ impl Entry {
 }
 
 /// Writes and drops the next few versions of a round, or fewer if they fill the chunk.
-fn put_versions(round: &mut std::vec::IntoIter<(Revision, Entry)>, writer: &mut Writer) {
+fn put_versions(
+    round: &mut std::vec::IntoIter<(Revision, Entry)>,
+    writer: &mut Writer,
+    codec: &Codec,
+) {
     let ahead = round.as_slice().iter().take(PREFETCH_KEYS_MAX);
     ahead.clone().for_each(|(_, entry)| entry.held.prefetch());
     ahead.for_each(|(_, entry)| entry.held.prefetch_value());
     for (revision, entry) in round.take(PREFETCH_KEYS_MAX) {
-        let (key, record) = (entry.key(revision), Record::of(&entry.held.version()));
-        writer.add(&key.to_bytes(), entry.record_bytes as usize, |into| {
-            record.write(into);
-        });
+        writer.add(
+            &entry.key(revision).to_bytes(),
+            entry.record_bytes as usize,
+            |into| {
+                entry
+                    .held
+                    .show(codec, |version| Record::of(version).write(into));
+            },
+        );
         if writer.output().len() >= SNAPSHOT_CHUNK_BYTES {
             return;
         }

@@ -5,6 +5,7 @@
 
 use kontiki_engine::base::LeaseId;
 use kontiki_engine::base::checksum::{crc32c, crc32c_joined};
+use kontiki_engine::keyspace::codec::Codec;
 use kontiki_engine::keyspace::leases::StoredLease;
 use kontiki_engine::keyspace::state::StateVersion;
 use kontiki_engine::keyspace::version_scan::{Batch, Hashed, ScanScope};
@@ -23,6 +24,7 @@ pub struct Hasher {
     changes: Checksum,
     leases: Vec<(LeaseId, StoredLease)>,
     record: Vec<u8>,
+    codec: Codec,
 }
 
 /// Checksum of a series of records.
@@ -48,6 +50,7 @@ impl Hasher {
             changes: Checksum::default(),
             leases: Vec::new(),
             record: Vec::new(),
+            codec: Codec::default(),
         }
     }
 
@@ -60,13 +63,15 @@ impl Hasher {
     pub fn add(&mut self, batch: &Batch) {
         let record = &mut self.record;
         record.clear();
-        batch.changes().for_each(|change| write(&change, record));
+        for held in &batch.changes {
+            held.show(&self.codec, |change| write(change, record));
+        }
         self.changes.add_bytes(record);
         self.leases.extend(&batch.leases);
-        for version in batch.kept() {
-            self.sorted.offer(version.revision, || {
+        for held in &batch.kept {
+            self.sorted.offer(held.without_value().0.revision, || {
                 record.clear();
-                write(&version, record);
+                held.show(&self.codec, |version| write(version, record));
                 (
                     crc32c(record),
                     u32::try_from(record.len()).expect("a version is far below 4 GiB"),

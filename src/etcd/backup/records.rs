@@ -129,9 +129,15 @@ impl<'a> Record<'a> {
     /// Returns the number of bytes that [`Record::write`] adds.
     #[must_use]
     pub fn size_bytes(&self) -> usize {
+        self.size_bytes_with(self.value.len())
+    }
+
+    /// Returns that number for a value of another size.
+    #[must_use]
+    pub fn size_bytes_with(&self, value_bytes: usize) -> usize {
         let numbers = [self.create, self.modified, self.version, self.lease.0];
         let numbers: usize = numbers.into_iter().map(number_bytes).sum();
-        text_bytes(self.key) + numbers + text_bytes(self.value)
+        text_bytes(self.key.len()) + numbers + text_bytes(value_bytes)
     }
 
     /// Appends the message.
@@ -220,8 +226,8 @@ fn number_bytes(number: i64) -> usize {
     }
 }
 
-fn text_bytes(text: &[u8]) -> usize {
-    match text.len() {
+fn text_bytes(length: usize) -> usize {
+    match length {
         0 => 0,
         length => 1 + encoded_len_varint(length as u64) + length,
     }

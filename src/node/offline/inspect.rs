@@ -88,6 +88,14 @@ fn inspect_shard(member: &Member, text: &mut String) -> Result<ShardReport, Offl
         );
     } else if let (None, Some(intact)) = (&member.known.rebuild, found.state) {
         let (mut state, committed) = (intact.whole, intact.committed_revision);
+        if let Some(revision) = state.keyspace_mut().find_corrupt_version() {
+            let _ = writeln!(
+                text,
+                "DAMAGE      checksum mismatch in the value of revision {revision}; a read of it ends the member. Replace \
+                 this member, or copy the newest values with: kontiki recover --salvage NEW_DIRECTORY"
+            );
+            return Ok(shard);
+        }
         let last = shard.last_entry.insert(LastEntry {
             term: state.position().term.0,
             revision: state.committed_revision(),

@@ -178,6 +178,10 @@ impl Sender {
             while let Some(cursor) = range.rest.take_if(|cursor| cursor.size_bytes().is_none()) {
                 sorted_bytes = sorted_bytes.max(before + cursor.sort_bytes_min());
                 self.check_sort(sorted_bytes)?;
+                // Expanded values are known only now.
+                if sorted_bytes > sort_bytes {
+                    sorting.set(sorted_bytes);
+                }
                 *range = self.ask_leg(cursor).await?;
             }
         }

@@ -176,3 +176,57 @@ fn wrong_base_in_a_group() {
     group.start_missing();
     assert_eq!(value(&group, 0, "a"), Some(document(2_000, 3)));
 }
+
+/// Goal: packed history is small in memory and in a checkpoint. Its hash stays the same after a kill and a restore, an old
+/// version reads back, and a restored member packs it again.
+#[test]
+fn packed_history() {
+    const HASH: &str = "endpoint hashkv --write-out=fields";
+    let mut group = Group::prepare("packed", 1, &[]);
+    group.start_missing();
+    block_on(async {
+        let client = group.client(0).await;
+        for (version, key) in (1..=40).flat_map(|version| (0..5).map(move |key| (version, key))) {
+            let value = document(8_000 + key, version);
+            put(&client, &format!("k{key}"), &value)
+                .await
+                .expect("a put");
+        }
+    });
+    let plain_bytes = group.metric(0, "etcd_mvcc_db_total_size_in_bytes");
+    let is_packed =
+        |group: &Group| group.metric(0, "kontiki_keyspace_stored_bytes") < plain_bytes / 4.0;
+    eventually(|| is_packed(&group));
+    let hash = |group: &Group| {
+        let fields = group.ctl(0, HASH).expect("a hash");
+        fields
+            .lines()
+            .find(|line| line.contains("\"Hash\""))
+            .expect("a line")
+            .to_owned()
+    };
+    let (packed_hash, snapshot) = (hash(&group), group.snapshot(0));
+    group.checkpoint(0);
+    group.kill(0);
+    let (code, said) = offline(&group, 0, &["verify", "--write-out=json"]);
+    let report: serde_json::Value = serde_json::from_str(&said).expect("JSON");
+    let checkpoint_bytes = report["shards"][0]["checkpoint_bytes"].as_f64();
+    assert!(
+        code == Some(0) && checkpoint_bytes.expect("a size") < plain_bytes / 4.0,
+        "{said}"
+    );
+    group.start_missing();
+    assert_eq!(hash(&group), packed_hash);
+    let old = group
+        .ctl(0, "get k0 --rev=7 --print-value-only")
+        .expect("a get");
+    assert!(old.trim_end() == document(8_000, 2));
+
+    stop(&mut group, 0);
+    let restored = group.home().join("restored");
+    group.restore(0, &snapshot, &restored);
+    group.options[0].data_dir = restored;
+    group.start_missing();
+    assert_eq!(hash(&group), packed_hash);
+    eventually(|| is_packed(&group));
+}

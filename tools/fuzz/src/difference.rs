@@ -116,7 +116,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         (REPAIRS_CHECKSUM, b"text without the base; ".repeat(40)),
     ];
     let seed = |(flags, value): (u8, Vec<u8>)| {
-        let frame = Codec::default().compress(&value, &base, value.len() / 2);
+        let frame = Codec::default().compress_verified(&value, &base, value.len() / 2);
         let size = u32::try_from(value.len()).expect("a small value");
         let (size, checksum) = (size.to_be_bytes(), xxh3_64(&value).to_be_bytes());
         [&[flags][..], &size, &checksum, &frame.expect("it shrinks")].concat()

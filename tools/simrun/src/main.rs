@@ -74,12 +74,13 @@ type Count = fn(&Statistics) -> u64;
 
 /// So much must happen in a hundred seeds of at least three members and ten minutes each: fewer, and the seeds are not worth
 /// what they seem to be.
-const MINIMUMS_PER_100_SEEDS: [(&str, u64, Count); 38] = [
+const MINIMUMS_PER_100_SEEDS: [(&str, u64, Count); 39] = [
     ("runbooks", 12, |all| all.runbooks),
     ("changes of users and roles", 5_000, |all| all.auth_changes),
     ("graceful stops", 500, |all| all.stops),
     ("upgraded members", 25, |all| all.upgrades),
     ("differences", 30_000, |all| all.differences),
+    ("packed versions", 10_000, |all| all.packed),
     ("rollbacks", 2, |all| all.rollbacks),
     ("requests to disarm", 20, |all| all.disarms),
     ("findings of scrubs", 100, |all| all.scrub_findings),
@@ -407,13 +408,14 @@ impl Findings {
             per_second(statistics.events),
         );
         println!(
-            "operations: {} done, {} declined, {} refused, {} unknown; {} compactions, {} differences",
+            "operations: {} done, {} declined, {} refused, {} unknown; {} compactions, {} differences, {} packed versions",
             statistics.done,
             statistics.declined,
             statistics.refused,
             statistics.unknown,
             statistics.compactions,
             statistics.differences,
+            statistics.packed,
         );
         println!(
             "members: {} crashes, {} starts, {} leader changes, {} truncations, {} checkpoints, {} installs ({} transfers given up), \

@@ -1,4 +1,4 @@
-//! Limits of puts that are logged as differences.
+//! Limits of puts that are logged as differences, and of packed versions.
 
 use super::{ENTRY_SIZE_BYTES_MAX, GRPC_OVERHEAD_BYTES, REQUEST_SIZE_BYTES_DEFAULT};
 
@@ -16,3 +16,14 @@ const _: () =
     assert!(REQUEST_SIZE_BYTES_DEFAULT + GRPC_OVERHEAD_BYTES <= DIFFERENCE_ENTRY_BYTES_MAX as u64);
 // Differences never decide whether an entry is too large.
 const _: () = assert!(2 * DIFFERENCE_ENTRY_BYTES_MAX as u64 <= ENTRY_SIZE_BYTES_MAX);
+
+/// Differences in a row among the versions of a key in memory. A read of the first one expands all of them. Checkpoints
+/// rely on this number.
+pub const CHAIN_LINKS_MAX: usize = 8;
+/// Largest value that is packed. A value is packed or expanded without slices.
+pub const PACKED_VALUE_BYTES_MAX: usize = DIFFERENCE_ENTRY_BYTES_MAX;
+/// Superseded versions, or their bytes, that wait before packing begins. So most puts share no turn with it.
+pub const PACKING_BATCH_VERSIONS: usize = 16;
+pub const PACKING_BATCH_BYTES: u64 = 256 << 10;
+/// Bytes of superseded versions above which packing takes most of each turn from the writes.
+pub const PACKING_WAITING_BYTES_MAX: u64 = 8 << 20;

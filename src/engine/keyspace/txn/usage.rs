@@ -134,11 +134,11 @@ impl Measurement {
     }
 
     /// Counts a key that the read finds.
-    pub(super) fn add(&mut self, key: &[u8], value: &[u8], usage: &mut Usage) {
-        let compared = if self.sorts_values { value.len() } else { 0 };
+    pub(super) fn add(&mut self, key: &[u8], value_bytes: usize, usage: &mut Usage) {
+        let compared = if self.sorts_values { value_bytes } else { 0 };
         usage.read += 1 + Steps::of_bytes(compared);
         let before = self.response_bytes();
-        let value_bytes = if self.has_values { value.len() } else { 0 };
+        let value_bytes = if self.has_values { value_bytes } else { 0 };
         let size_bytes = (size_of::<KeyValue>() + key.len() + value_bytes) as u64;
         self.size_bytes += size_bytes;
         self.largest_bytes = self.largest_bytes.max(size_bytes);
@@ -161,7 +161,7 @@ impl Measurement {
         if let Some(key) = rest.point() {
             let versions = keyspace.keys.find(key);
             if let Some(record) = versions.and_then(|versions| versions.live_at(self.at)) {
-                self.add(key, record.value(), usage);
+                self.add(key, record.value_bytes(), usage);
             }
             return true;
         }
@@ -172,9 +172,9 @@ impl Measurement {
                 stopped = Some(Bound::Included(Bytes::copy_from_slice(key.bytes())));
                 return ControlFlow::Break(());
             }
-            match versions.live_at(self.at).map(Record::value) {
-                Some(value) => {
-                    self.add(key.bytes(), value, usage);
+            match versions.live_at(self.at).map(Record::value_bytes) {
+                Some(value_bytes) => {
+                    self.add(key.bytes(), value_bytes, usage);
                     self.visited_max -= 1;
                 }
                 None => usage.passed += 1,

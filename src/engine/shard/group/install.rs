@@ -62,6 +62,8 @@ struct Receiving {
     term: Term,
     attempt: u64,
     id: CheckpointId,
+    /// Size of the file that was offered.
+    size_bytes: u64,
     /// Reads blocks in order; none when all were read.
     reader: Option<Box<Reader>>,
     /// Blocks that came before their turn.
@@ -178,7 +180,7 @@ impl Shard {
         from: MemberId,
         term: Term,
         attempt: u64,
-        id: CheckpointId,
+        (id, size_bytes): (CheckpointId, u64),
     ) {
         // Consensus knows the directory of the leader that this member follows.
         if !self.follows(from, term) || id.term > term || self.stopping {
@@ -194,7 +196,9 @@ impl Shard {
         }
         let incoming = &mut self.storage.checkpoints.incoming;
         if let Some(receiving) = &mut incoming.receiving {
-            if receiving.id == id {
+            // Members pack differently. If files of equal size differ too, the checksum at their end shows it.
+            let is_same_file = receiving.size_bytes == size_bytes || receiving.reader.is_none();
+            if receiving.id == id && is_same_file {
                 receiving.from = from;
                 receiving.term = term;
                 receiving.attempt = attempt;
@@ -216,6 +220,7 @@ impl Shard {
             term,
             attempt,
             id,
+            size_bytes,
             reader: Some(Box::new(reader)),
             early: BTreeMap::new(),
             next_block: 0,

@@ -328,8 +328,11 @@ impl Shard {
                 }
             }
             PeerMessage::CheckpointOffer {
-                term, attempt, id, ..
-            } => self.take_checkpoint_offer(from, term, attempt, id),
+                term,
+                attempt,
+                id,
+                size_bytes,
+            } => self.take_checkpoint_offer(from, term, attempt, (id, size_bytes)),
             PeerMessage::CheckpointBlock {
                 term, id, block, ..
             } => self.take_checkpoint_block(from, term, id, block),

@@ -80,6 +80,19 @@ impl State {
                 || self.heap.relocate(&mut self.keyspace, steps);
     }
 
+    /// Packs history for the rest of the slice.
+    #[inline]
+    pub(crate) fn pack(&mut self, steps: &mut Steps) {
+        if self.keyspace.has_packing() {
+            self.keyspace.pack(steps);
+        }
+    }
+
+    /// Returns whether checkpoints and memory may hold packed versions.
+    pub(crate) fn may_pack(&self) -> bool {
+        self.cluster.feature_level() >= Feature::Differences.level()
+    }
+
     #[inline]
     pub(crate) fn holds_writes(&self) -> bool {
         self.awaits_snapshots || self.heap.holds_writes(&self.keyspace)

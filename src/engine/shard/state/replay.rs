@@ -306,7 +306,7 @@ impl Replayer {
     }
 
     /// Applies for what is left of the slice. Returns whether the replay can take more pieces: all entries are applied, must
-    /// wait or follow a failed one, and their garbage is freed.
+    /// wait or follow a failed one, and their garbage is freed or packed.
     pub fn run(&mut self, steps: &mut Steps) -> bool {
         let must_wait = self.may_be_void();
         let state = &mut self.replayed.state;
@@ -314,7 +314,8 @@ impl Replayer {
         if state.reclaiming {
             state.reclaim(steps);
         }
-        applied && !state.reclaiming
+        state.pack(steps);
+        applied && !state.reclaiming && !state.keyspace.has_packing()
     }
 
     /// Returns whether the entries after the checkpoint may belong to another state, and be cut off later in the log.

@@ -21,7 +21,6 @@ use crate::base::{Index, LeaseId, Term};
 use crate::checkpoint::scan::Found;
 use crate::checkpoint::{Row, TABLE_AUTH, TABLE_V2, leases_of_row};
 use crate::frame::{self, AccessError, Record, RecordKind};
-use crate::keyspace::Keyspace;
 use crate::keyspace::auth::{AuthTable, Change};
 use crate::keyspace::codec::Codec;
 use crate::keyspace::difference::ArchivedDifference;
@@ -30,11 +29,13 @@ use crate::keyspace::effects::ArchivedEffect;
 use crate::keyspace::leases::Grant;
 use crate::keyspace::live::LiveVersion;
 use crate::keyspace::markers::PLACEHOLDER_KEY;
+use crate::keyspace::packed::PackedValue;
 use crate::keyspace::revision::{FIRST_MAIN, Revision};
 use crate::keyspace::span::Span;
 use crate::keyspace::state::{StateBuilder, StateError, StateMark, StateVersion};
 use crate::keyspace::steps::Steps;
 use crate::keyspace::v2;
+use crate::keyspace::{Form, Keyspace};
 
 /// Entries that turn authentication on in a cluster without users: the user root, its role, and the change itself.
 const ENABLING_ENTRIES: u64 = 3;
@@ -132,20 +133,33 @@ impl Salvage {
                 let leases = leases.map(|(id, lease)| (id, lease.grant.ttl_seconds));
                 self.leases.extend(leases.filter(is_valid));
             }
-            Found::Version(version) => {
-                self.revision = self.revision.max(version.revision.main);
-                self.remove(version.key);
-                if version.create != 0 {
-                    let live = LiveVersion {
-                        revision: version.revision,
-                        create: version.create,
-                        version: version.version,
-                        lease: version.lease,
-                        value: version.value.into(),
-                    };
-                    self.insert(version.key, live);
-                }
-            }
+            Found::Version(version, form) => self.take_version(&version, form),
+        }
+    }
+
+    fn take_version(&mut self, version: &StateVersion<'_>, form: Form) {
+        self.revision = self.revision.max(version.revision.main);
+        let value = match form {
+            Form::Plain => Some(version.value.into()),
+            Form::Alone => PackedValue::parse(version.value)
+                .and_then(|packed| packed.expand_alone(&self.codec)),
+            // Its base comes later and replaces it, unless that is lost.
+            Form::Difference => None,
+        };
+        let Some(value) = value else {
+            self.outdated.insert(Bytes::copy_from_slice(version.key));
+            return;
+        };
+        self.remove(version.key);
+        if version.create != 0 {
+            let live = LiveVersion {
+                revision: version.revision,
+                create: version.create,
+                version: version.version,
+                lease: version.lease,
+                value: value.into(),
+            };
+            self.insert(version.key, live);
         }
     }
 
@@ -441,7 +455,7 @@ impl Salvage {
     fn put_difference(&mut self, difference: &ArchivedDifference, revision: Revision) {
         let (key, lease) = (&difference.key[..], LeaseId(difference.lease.to_native()));
         let held = self.keys.get(key).map(|live| &live.value);
-        let rebuilt = difference.rebuild(held.map_or(&[], |value| value), &mut self.codec);
+        let rebuilt = difference.rebuild(held.map_or(&[], |value| value), &self.codec);
         let is_outdated = rebuilt.is_none();
         if let Some(value) = rebuilt.map(Box::from).or_else(|| held.cloned()) {
             self.put(key, value, lease, revision);
@@ -611,6 +625,35 @@ mod tests {
         ] {
             check(steps, "incomplete");
         }
+    }
+
+    /// Goal: a key of a checkpoint has its last value that needs no base. If only a difference follows, it is outdated.
+    #[test]
+    fn difference_without_its_base() {
+        let mut salvage = Salvage::new(Index(9));
+        let forms = [Form::Plain, Form::Difference];
+        let keys = [
+            ("a", forms),
+            ("b", [Form::Difference, Form::Plain]),
+            ("c", [Form::Difference, Form::Alone]),
+        ];
+        for (key, forms) in keys {
+            for (version, form) in (1..).zip(forms) {
+                let found = StateVersion {
+                    create: 2,
+                    version,
+                    value: &[version as u8],
+                    ..StateVersion::tombstone(key.as_bytes(), Revision { main: 2, sub: 0 })
+                };
+                salvage.take_item(Found::Version(found, form));
+            }
+        }
+        assert!(
+            salvage
+                .outdated_keys()
+                .eq([(&b"a"[..], true), (b"c", false)])
+        );
+        assert!(salvage.keys.values().map(|live| live.value[0]).eq([1, 2]));
     }
 
     /// Goal: deletions take their interval, and the end of a lease its keys. A key whose lease is lost gets that lease anew.

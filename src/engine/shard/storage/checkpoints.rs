@@ -464,7 +464,7 @@ impl Shard {
 
     #[cold]
     fn begin_checkpoint(&mut self, effects: &mut Effects) {
-        let walk = StateWalk::new(&mut self.state.keyspace);
+        let walk = StateWalk::new(&mut self.state.keyspace).with_packed(self.state.may_pack());
         let mark = walk.mark();
         let term = self
             .raft

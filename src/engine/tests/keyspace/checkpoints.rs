@@ -23,7 +23,11 @@ pub(crate) struct Checkpointed {
 
 impl Checkpointed {
     pub(crate) fn begin(rig: &mut Rig) -> Checkpointed {
-        let walk = StateWalk::new(&mut rig.keyspace);
+        Checkpointed::begin_with(rig, false)
+    }
+
+    pub(crate) fn begin_with(rig: &mut Rig, has_packed: bool) -> Checkpointed {
+        let walk = StateWalk::new(&mut rig.keyspace).with_packed(has_packed);
         let origin = Origin {
             cluster: CLUSTER,
             shard: SHARD,

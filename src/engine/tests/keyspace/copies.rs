@@ -33,7 +33,7 @@ fn commit(rig: &mut Rig) {
 /// Returns all committed versions in the order of their revisions, as a snapshot has them.
 fn versions(keyspace: &mut Keyspace) -> Vec<Version> {
     let (mut walk, mut versions) = (StateWalk::new(keyspace), Vec::new());
-    walk.run(keyspace, &mut Steps::new(usize::MAX), &mut |version| {
+    walk.run(keyspace, &mut Steps::new(usize::MAX), &mut |version, _| {
         versions.push(Version {
             main: version.revision.main,
             sub: version.revision.sub,

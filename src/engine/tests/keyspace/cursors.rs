@@ -48,7 +48,7 @@ fn compact(rig: &mut Rig) {
     rig.reclaim_all();
 }
 
-fn leg(
+pub(crate) fn leg(
     keyspace: &Keyspace,
     cursor: Box<Cursor>,
     slice: usize,

@@ -14,19 +14,23 @@ use kontiki_engine::keyspace::steps::Steps;
 use crate::rig::{Rig, Write, archive, effects};
 
 /// A leader, a follower of its entries, and a leader that logs whole values.
-struct Trio {
-    leader: Rig,
-    follower: Rig,
-    whole: Rig,
+pub(crate) struct Trio {
+    pub(crate) leader: Rig,
+    pub(crate) follower: Rig,
+    pub(crate) whole: Rig,
 }
 
 impl Trio {
-    fn new() -> Trio {
+    pub(crate) fn new() -> Trio {
         Trio {
             leader: Rig::new(1_000),
             follower: Rig::new(3),
             whole: Rig::new(1_000),
         }
+    }
+
+    pub(crate) fn rigs(&mut self) -> impl Iterator<Item = &mut Rig> {
+        [&mut self.leader, &mut self.follower, &mut self.whole].into_iter()
     }
 
     /// Applies a write at the leader. Returns its entry and the number of its differences.
@@ -49,23 +53,25 @@ impl Trio {
     }
 
     /// Applies a write everywhere, and compares the results. Returns the number of its differences.
-    fn write(&mut self, write: Write) -> usize {
+    pub(crate) fn write(&mut self, write: Write) -> usize {
         let (entry, count) = self.lead(write);
         self.follower.replay(&entry);
         let index = self.whole.keyspace.applied_index();
         for Rig { keyspace, .. } in [&self.leader, &self.follower] {
             assert_eq!(keyspace.digest(index), self.whole.keyspace.digest(index));
-            assert_eq!(keyspace.size_bytes(), self.whole.keyspace.size_bytes());
+            if !keyspace.holds_compacted() {
+                assert_eq!(keyspace.size_bytes(), self.whole.keyspace.size_bytes());
+            }
         }
         count
     }
 
-    fn put(&mut self, key: &str, value: &[u8]) -> usize {
+    pub(crate) fn put(&mut self, key: &str, value: &[u8]) -> usize {
         self.write(Write::Put(put(key, value)))
     }
 }
 
-fn put(key: &str, value: &[u8]) -> PutRequest {
+pub(crate) fn put(key: &str, value: &[u8]) -> PutRequest {
     PutRequest {
         key: Bytes::copy_from_slice(key.as_bytes()),
         value: Bytes::copy_from_slice(value),
@@ -74,14 +80,14 @@ fn put(key: &str, value: &[u8]) -> PutRequest {
     }
 }
 
-fn txn(success: impl IntoIterator<Item = RequestOp>) -> Write {
+pub(crate) fn txn(success: impl IntoIterator<Item = RequestOp>) -> Write {
     Write::Txn(TxnRequest {
         success: success.into_iter().collect(),
         ..TxnRequest::default()
     })
 }
 
-fn deletion(key: &'static str, range_end: &'static str) -> RequestOp {
+pub(crate) fn deletion(key: &'static str, range_end: &'static str) -> RequestOp {
     let (key, range_end) = (key.into(), range_end.into());
     RequestOp::DeleteRange(DeleteRangeRequest {
         range: KeyRange { key, range_end },
@@ -89,14 +95,14 @@ fn deletion(key: &'static str, range_end: &'static str) -> RequestOp {
     })
 }
 
-fn random(seed: u64, size: usize) -> Vec<u8> {
+pub(crate) fn random(seed: u64, size: usize) -> Vec<u8> {
     let mut bytes = vec![0; size];
     fastrand::Rng::with_seed(seed).fill(&mut bytes);
     bytes
 }
 
 /// Returns a document with a field near its start whose length depends on `edit`.
-fn document(size: usize, edit: usize) -> Vec<u8> {
+pub(crate) fn document(size: usize, edit: usize) -> Vec<u8> {
     let mut bytes = random(0, size);
     bytes.splice(20..20, (edit * edit).to_string().bytes());
     bytes.truncate(size);

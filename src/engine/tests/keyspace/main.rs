@@ -8,6 +8,7 @@ mod differences;
 mod events;
 mod million;
 mod model;
+mod packing;
 mod rig;
 mod rules;
 mod scenarios;

@@ -404,6 +404,31 @@ fn a_transfer_is_resumed() {
     assert_caught_up(&mut group, late);
 }
 
+/// Goal: an offer of the same checkpoint with another size is another file, and its transfer begins anew.
+#[test]
+fn a_file_of_another_size_is_not_resumed() {
+    let (mut group, late) = far_behind();
+    let mut taken = Vec::new();
+    while taken.len() < 4 {
+        tick(&mut group);
+        let is_first = taken.is_empty();
+        let mut deliver = |_, mut message| {
+            match &mut message {
+                PeerMessage::CheckpointOffer { size_bytes, .. } if is_first => *size_bytes += 1,
+                PeerMessage::CheckpointBlock { .. } if is_first && taken.len() == 3 => return None,
+                PeerMessage::CheckpointBlock { block, .. } => taken.push(block.ordinal),
+                _ => {}
+            }
+            Some(message)
+        };
+        settle_by_hand(&mut group, late, &mut deliver, &mut || true);
+        let leader = group.leader();
+        group.member(leader).hand_in(Event::PeerDisconnected(late));
+    }
+    assert_eq!(taken[..4], [0, 1, 2, 0]);
+    assert_caught_up(&mut group, late);
+}
+
 /// Goal: a block that was damaged on its way is refused, said so, and replaced by the right one.
 #[test]
 fn a_damaged_block_is_refused() {

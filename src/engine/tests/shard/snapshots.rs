@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use kontiki_engine::base::limits::SNAPSHOT_WRITE_WAIT_MAX;
 use kontiki_engine::keyspace::auth::Change;
+use kontiki_engine::keyspace::codec::Codec;
+use kontiki_engine::keyspace::packed::HeldVersion;
 use kontiki_engine::keyspace::revision::Revision;
 use kontiki_engine::keyspace::snapshots::SnapshotEnded;
 use kontiki_engine::keyspace::version_scan::{ScanRequest, ScanResponse};
@@ -41,8 +43,10 @@ fn read(driver: &mut Driver, source: &BackupSource) -> Result<Versions, Refusal>
         let ScanResponse::Snapshot(batch, rest) = *leg else {
             panic!("{leg:?}");
         };
-        let found = batch.versions.iter().map(|held| held.version());
-        versions.extend(found.map(|version| (version.revision, version.value[0])));
+        let codec = Codec::default();
+        let show =
+            |held: &HeldVersion| held.show(&codec, |version| (version.revision, version.value[0]));
+        versions.extend(batch.versions.iter().map(show));
         scan = rest;
     }
     Ok(versions)
