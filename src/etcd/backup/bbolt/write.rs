@@ -17,7 +17,7 @@ use super::{
 
 const FREELIST_PAGE: u64 = 2;
 const FIRST_PAGE: u64 = 3;
-/// Size from which a leaf takes nothing more. A value of this size has a leaf of its own.
+/// Size from which a leaf takes nothing more, so no leaf of smaller values has twice this size. A value of this size has a leaf of its own.
 const LARGE_BYTES: usize = 8 * PAGE_BYTES;
 /// Part of a leaf that may stay unused. Otherwise it grows by further pages: values of 2.1 KB would fill half of each.
 const UNUSED_DIVISOR: usize = 8;
@@ -188,7 +188,7 @@ impl Writer {
         writer
     }
 
-    /// Returns the bytes that are ready. The caller takes them away; there is never more than one page of each level.
+    /// Returns the bytes that are ready. The caller takes them away.
     pub fn output(&mut self) -> &mut Vec<u8> {
         &mut self.output
     }
@@ -249,15 +249,18 @@ impl Writer {
             self.levels.push(Page::default());
         }
         if self.levels[level].is_full(level, data_bytes) {
-            self.close(level);
+            self.close(level, false);
         }
     }
 
-    /// Writes the page of a level, and adds it to the branch above.
-    fn close(&mut self, level: usize) {
+    /// Writes the page of a level, and adds it to the branch above. The last page joins even a full branch: bbolt panics
+    /// when it rebalances the only child of a branch.
+    fn close(&mut self, level: usize, is_last: bool) {
         let mut page = std::mem::take(&mut self.levels[level]);
         let number = self.write_page(kind_of(level), &page);
-        self.make_room(level + 1, page.first_key.len());
+        if !is_last {
+            self.make_room(level + 1, page.first_key.len());
+        }
         let child = Content::Child(number);
         self.levels[level + 1].push(&page.first_key, child, self.is_measuring);
         // The next page reuses the memory.
@@ -273,7 +276,7 @@ impl Writer {
         };
         let mut level = 0;
         while level + 1 < self.levels.len() {
-            self.close(level);
+            self.close(level, true);
             level += 1;
         }
         let top = std::mem::take(&mut self.levels[level]);
@@ -325,4 +328,36 @@ impl Element {
 
 fn kind_of(level: usize) -> u16 {
     if level == 0 { KIND_LEAF } else { KIND_BRANCH }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: each branch has two children or more, whatever the number of leaves.
+    #[test]
+    fn no_branch_has_one_child() {
+        // A branch holds three of these keys, and a leaf one.
+        let fill = |writer: &mut Writer, count: u8| {
+            writer.bucket("key");
+            for number in 0..count {
+                writer.add(&[number; 1_200], 2_800, |into| into.extend([0; 2_800]));
+            }
+            writer.finish()
+        };
+        for count in 2..45 {
+            let mut writer = Writer::write(fill(&mut Writer::measure(), count));
+            fill(&mut writer, count);
+            let mut rest = &writer.output[..];
+            while !rest.is_empty() {
+                let number = |at: usize| u16::from_le_bytes([rest[at], rest[at + 1]]);
+                let is_branch = number(PAGE_KIND_OFFSET) == KIND_BRANCH;
+                assert!(
+                    !is_branch || number(PAGE_COUNT_OFFSET) > 1,
+                    "{count} leaves"
+                );
+                rest = &rest[(1 + usize::from(number(PAGE_OVERFLOW_OFFSET))) * PAGE_BYTES..];
+            }
+        }
+    }
 }
