@@ -267,6 +267,13 @@ impl HeldVersion {
         )
     }
 
+    /// Returns whether its stored bytes still have their checksum.
+    #[inline]
+    #[must_use]
+    pub fn is_intact(&self) -> bool {
+        self.record.is_intact()
+    }
+
     /// Shows the version with its value, which may have to be expanded.
     #[inline]
     pub fn show<T>(&self, codec: &Codec, show: impl FnOnce(&StateVersion<'_>) -> T) -> T {

@@ -50,6 +50,8 @@ pub struct Exporter {
     /// `None` while the file is being measured.
     layout: Option<Layout>,
     unsent_bytes: u64,
+    /// Whether all values so far had their checksum. A restore would give a corrupt one a new checksum.
+    is_intact: bool,
     /// Dropped last: the shard accounts for the versions until the handle in here is gone.
     scope: SnapshotScope,
 }
@@ -109,6 +111,7 @@ impl Exporter {
             codec: Codec::default(),
             layout: None,
             unsent_bytes: 0,
+            is_intact: true,
             scope,
         };
         exporter.put_before_versions();
@@ -236,7 +239,7 @@ impl Exporter {
         let (writer, scope) = (&mut self.writer, &self.scope);
         match &mut self.stage {
             Stage::Versions(round, has_more) => {
-                put_versions(round, writer, &self.codec);
+                self.is_intact &= put_versions(round, writer, &self.codec);
                 let next = match round.as_slice().first() {
                     Some((next, _)) => next.main,
                     None if *has_more => {
@@ -286,7 +289,7 @@ impl Exporter {
                 (output.len() as u64) < self.unsent_bytes
             }
         };
-        if !is_valid {
+        if !(is_valid && self.is_intact) {
             return Err(Changed);
         }
         self.unsent_bytes -= output.len() as u64;
@@ -306,16 +309,18 @@ impl Entry {
     }
 }
 
-/// Writes and drops the next few versions of a round, or fewer if they fill the chunk.
+/// Writes and drops the next few versions of a round, or fewer if they fill the chunk. Returns whether they were intact.
 fn put_versions(
     round: &mut std::vec::IntoIter<(Revision, Entry)>,
     writer: &mut Writer,
     codec: &Codec,
-) {
+) -> bool {
     let ahead = round.as_slice().iter().take(PREFETCH_KEYS_MAX);
     ahead.clone().for_each(|(_, entry)| entry.held.prefetch());
     ahead.for_each(|(_, entry)| entry.held.prefetch_value());
+    let mut is_intact = true;
     for (revision, entry) in round.take(PREFETCH_KEYS_MAX) {
+        is_intact &= entry.held.is_intact();
         writer.add(
             &entry.key(revision).to_bytes(),
             entry.record_bytes as usize,
@@ -326,7 +331,8 @@ fn put_versions(
             },
         );
         if writer.output().len() >= SNAPSHOT_CHUNK_BYTES {
-            return;
+            break;
         }
     }
+    is_intact
 }

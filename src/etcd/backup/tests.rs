@@ -101,6 +101,16 @@ fn snapshot(keyspace: &mut Keyspace) -> Vec<u8> {
     file
 }
 
+/// Goal: a value that has changed in memory fails the snapshot, before its bytes are handed out.
+#[test]
+fn corrupt_value_is_not_saved() {
+    let mut keyspace = keyspace(&[vec![put("k", 1_000, 0)]]);
+    assert!(keyspace.corrupt_value(b"k", 7));
+    let mut write = |_: &[u8]| panic!("a chunk was handed out");
+    let result = Exporter::write_all(&mut keyspace, surroundings(), u64::MAX, &mut write);
+    assert!(result.is_err_and(|error| error.to_string().contains("changed in memory")));
+}
+
 /// Snapshot that is made in short steps.
 struct Saving {
     scan: Box<SnapshotScan>,
