@@ -17,7 +17,7 @@ use super::{Keyspace, version_bytes};
 use crate::base::limits::SNAPSHOT_WRITE_WAIT_MAX;
 
 /// Main revisions whose retained versions share a list, and are released together.
-const GROUP_REVISIONS: i64 = 1_024;
+const GROUP_REVISIONS: i64 = 32;
 
 /// Link between a snapshot and the keyspace that it reads. The snapshot is open as long as its caller has a copy.
 #[derive(Clone, Debug)]
@@ -147,8 +147,9 @@ impl Snapshots {
     pub(super) fn retain(&mut self, key: &Key, record: &Record, newer: Option<Versions<'_>>) {
         let main = record.main();
         for open in &mut self.open {
-            let is_live_at_floor =
-                record.is_live() && newer.is_some_and(|newer| newer.oldest().main() > open.floor);
+            // The floor of a migration's copy may be above its revision.
+            let is_live_at_floor = record.is_live()
+                && newer.is_some_and(|newer| newer.oldest().main() > open.floor.min(open.revision));
             if (open.handle.first_unsent()..=open.revision).contains(&main)
                 && (main >= open.floor || is_live_at_floor)
             {

@@ -211,9 +211,10 @@ impl Shard {
         let allowed_bytes = budget_bytes / SNAPSHOT_RETAINED_DIVISOR;
         let used_bytes = self.memory_used_bytes() + self.state.keyspace.retained_bytes();
         // The member's other shards take these versions for data, so they must be freed before the budget is reached.
-        // Under the alarm no write needs their memory.
+        let has_siblings = !self.settings.prefixes.is_empty();
+        // Under the alarm no write of this shard needs their memory.
         let is_full = used_bytes >= budget_bytes - 2 * allowed_bytes
-            && !self.state.cluster.in_force(AlarmKind::NoSpace);
+            && (has_siblings || !self.state.cluster.in_force(AlarmKind::NoSpace));
         let since = self.storage.memory.snapshot_wait_since;
         let waited = since.map_or(Duration::ZERO, |since| now.since(since));
         let state = &mut self.state;
@@ -224,7 +225,7 @@ impl Shard {
             _ => state.applier.has_work(),
         };
         self.storage.memory.snapshot_wait_since =
-            (state.awaits_snapshots && has_writes).then_some(now);
+            (state.awaits_snapshots && (has_writes || has_siblings)).then_some(now);
     }
 
     /// Ends the cursors that keep compacted versions, if the quota or the budget is reached.
