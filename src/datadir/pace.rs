@@ -1,4 +1,4 @@
-//! Shares the disk between the log and bulk work: checkpoints, their checks and transfers, backups, new segments.
+//! Shares the disk between the log and bulk work: checkpoints, their checks and transfers, restores, new segments.
 //!
 //! A commit waits behind the bulk requests that the device has taken. A volume with a limit on its throughput is worse: once
 //! bulk work has used up the allowance, commits wait for the next one, often for 100 ms. So while clients write, a thread takes

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! api        etcd's messages and checks, from and to the engine's requests and responses
-//! backup     the state in etcd's snapshot format, from and to a checkpoint
+//! backup     the state in etcd's snapshot format, from and to a keyspace
 //! migration  the state in the data directory of a stopped etcd
 //! ```
 

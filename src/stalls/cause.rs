@@ -102,7 +102,7 @@ impl Cause {
             Cause::LongTurn => "Look for very large requests with `kontiki ctl top`, and for a lack of memory.",
             Cause::Steal => "Check its steal time, and look for very large requests with `kontiki ctl top`.",
             Cause::Busy | Cause::Queue => "Lower the load, or find its source with `kontiki ctl top`.",
-            Cause::Checkpoint => "Leave the shard's core more idle time, or take fewer snapshots.",
+            Cause::Checkpoint => "Leave the shard's core more idle time, or raise --checkpoint-payload-bytes.",
             Cause::Compaction => "Compact more often, in smaller steps.",
             Cause::LargeRead => "Find the client with `kontiki ctl top`, and have it read in pages.",
             Cause::LargeDeletion => "Delete fewer keys at a time.",

@@ -167,7 +167,7 @@ impl StateWalk {
     }
 
     /// Returns the next lease with its time to live, in the order of the ids. None after the last one. Leases are shown
-    /// before the versions, and to the latest walk only.
+    /// before the versions, and to the walk of the latest checkpoint only.
     pub fn next_lease(&mut self, keyspace: &mut Keyspace) -> Option<(LeaseId, StoredLease)> {
         keyspace.leases.walk_next()
     }

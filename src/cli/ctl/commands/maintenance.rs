@@ -27,7 +27,7 @@ pub(crate) struct Defrag {
     /// All members of the cluster
     #[arg(long)]
     cluster: bool,
-    /// Write a checkpoint of the root shard, for tests and measurements
+    /// Write a checkpoint of the root shard, for tests and measurements. An etcd defragments instead
     #[arg(long, hide = true)]
     checkpoint: bool,
     #[arg(long, hide = true)]

@@ -103,7 +103,7 @@ impl Shard {
             return (backup.index <= last).then_some(Response::Checkpoint(last));
         }
         let (index, cluster) = (self.state.keyspace.committed_index(), &self.state.cluster);
-        // The apply may lag behind the commit. Users and roles are then those of a later index than the keys.
+        // Committed entries may still wait in the applier. Users and roles are then those of a later index than the keys.
         if index < backup.index || !self.has_keys() || !cluster.is_unchanged_after(index) {
             return None;
         }

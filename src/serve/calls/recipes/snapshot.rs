@@ -47,7 +47,7 @@ struct Transfer<'a> {
 impl Run {
     pub(super) async fn snapshot(&self, request: SnapshotRequest) -> Result<Bytes, Status> {
         let sent = self.until_ended(self.send_snapshot(request)).await;
-        // After an error they are useless, and their memory is no longer booked.
+        // After an error the queued messages are useless, and their memory is no longer booked.
         self.link.output.borrow_mut().frames.clear();
         sent
     }

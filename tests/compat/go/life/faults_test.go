@@ -196,7 +196,7 @@ func (l *life) strangerCluster() cluster {
 	for range oneOf(l, 1, 5, 25) {
 		l.perform(model.Put("stranger", l.DrawValue(8)))
 	}
-	l.mustSucceed(l.command(asRoot(l.cluster, "ctl", "snapshot", "save", l.newPath("stranger"))...))
+	l.mustSucceed(l.command(asRoot(l.cluster, "ctl", "defrag", "--checkpoint")...))
 	l.stranger, l.strangerState = l.cluster, l.State
 	return l.stranger
 }
