@@ -224,12 +224,12 @@ impl Keyspace {
         self.committed.main
     }
 
-    /// Returns the size of a key's committed value, or zero.
-    pub(crate) fn value_bytes(&self, key: &[u8]) -> u64 {
+    /// Returns the size of a key's value at a main revision, or zero.
+    pub(crate) fn value_bytes(&self, key: &[u8], main: i64) -> u64 {
         let record = self
             .keys
             .find(key)
-            .and_then(|versions| versions.live_at(self.committed_revision()));
+            .and_then(|versions| versions.live_at(main));
         record.map_or(0, |record| record.value_bytes() as u64)
     }
 
@@ -242,7 +242,7 @@ impl Keyspace {
         visits: &mut u32,
     ) -> u64 {
         if range.range_end.is_empty() {
-            return self.value_bytes(&range.key);
+            return self.value_bytes(&range.key, self.committed_revision());
         }
         let mut size = 0;
         self.keys.scan(&span::Span::of(range), |key, versions| {

@@ -52,7 +52,9 @@ pub fn request_bytes(request: &WriteRequest) -> u64 {
 #[must_use]
 pub fn returned_bytes(request: &WriteRequest, keyspace: &Keyspace, visits: &mut u32) -> u64 {
     match request {
-        WriteRequest::Put(put) if put.prev_kv => keyspace.value_bytes(&put.key),
+        WriteRequest::Put(put) if put.prev_kv => {
+            keyspace.value_bytes(&put.key, keyspace.committed_revision())
+        }
         WriteRequest::DeleteRange(deletion) if deletion.prev_kv => {
             keyspace.range_bytes(&deletion.range, u64::MAX, visits)
         }
@@ -67,7 +69,9 @@ fn returned_by_txn(txn: &TxnRequest, keyspace: &Keyspace, visits: &mut u32) -> u
             let limit = u64::try_from(read.limit).ok().filter(|limit| *limit > 0);
             keyspace.range_bytes(&read.range, limit.unwrap_or(u64::MAX), visits)
         }
-        RequestOp::Put(put) if put.prev_kv => keyspace.value_bytes(&put.key),
+        RequestOp::Put(put) if put.prev_kv => {
+            keyspace.value_bytes(&put.key, keyspace.committed_revision())
+        }
         RequestOp::DeleteRange(deletion) if deletion.prev_kv => {
             keyspace.range_bytes(&deletion.range, u64::MAX, visits)
         }

@@ -19,10 +19,10 @@ use crate::base::limits::SHARD_SENT_RESPONSE_BYTES_MAX;
 use crate::base::planted::Defect;
 use crate::base::{Feature, Index, Term};
 use crate::keyspace::apply::{Applied, ApplyJob, ApplyResponse};
-use crate::keyspace::auth;
-use crate::keyspace::request::{RequestOp, TxnRequest};
+use crate::keyspace::request::{PutRequest, RequestOp, TxnRequest};
 use crate::keyspace::steps::Steps;
 use crate::keyspace::txn::{Plan, PlanJob};
+use crate::keyspace::{Keyspace, auth};
 use crate::shard::Shard;
 use crate::shard::activity::{Kind, Work};
 use crate::shard::event::{
@@ -441,10 +441,8 @@ impl Shard {
             return self.storage.check_room(0);
         }
         let cost = match request {
-            WriteRequest::Put(put) => {
-                PUT_COST_BYTES + put.key.len() as u64 + put.value.len() as u64
-            }
-            WriteRequest::Txn(txn) => txn_cost_bytes(txn),
+            WriteRequest::Put(put) => put_cost_bytes(put, &self.state.keyspace),
+            WriteRequest::Txn(txn) => txn_cost_bytes(txn, &self.state.keyspace),
             WriteRequest::V2(write) => write.cost_bytes(),
             WriteRequest::Lease(LeaseRequest::Grant { .. }) => LEASE_COST_BYTES,
             WriteRequest::Migrate(step) if let MigrationStep::Copy { batch, .. } = &**step => {
@@ -626,12 +624,22 @@ pub(crate) fn response(answer: Option<ApplyResponse>) -> Response {
     }
 }
 
+/// Returns what etcd counts a put at, and the value that it keeps: the new version has a copy of that.
+#[inline]
+fn put_cost_bytes(put: &PutRequest, keyspace: &Keyspace) -> u64 {
+    let value_bytes = match put.ignore_value {
+        true => keyspace.value_bytes(&put.key, keyspace.head_revision()),
+        false => put.value.len() as u64,
+    };
+    PUT_COST_BYTES + put.key.len() as u64 + value_bytes
+}
+
 /// What etcd counts a transaction at: the dearer branch, nested ones included.
-fn txn_cost_bytes(txn: &TxnRequest) -> u64 {
+fn txn_cost_bytes(txn: &TxnRequest, keyspace: &Keyspace) -> u64 {
     let branch = |operations: &[RequestOp]| -> u64 {
         let cost = |operation: &RequestOp| match operation {
-            RequestOp::Put(put) => PUT_COST_BYTES + put.key.len() as u64 + put.value.len() as u64,
-            RequestOp::Txn(txn) => txn_cost_bytes(txn),
+            RequestOp::Put(put) => put_cost_bytes(put, keyspace),
+            RequestOp::Txn(txn) => txn_cost_bytes(txn, keyspace),
             RequestOp::Range(_) | RequestOp::DeleteRange(_) => 0,
         };
         operations.iter().map(cost).sum()

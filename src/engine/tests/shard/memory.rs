@@ -1,7 +1,9 @@
 //! The memory budget: what an operator sees of a rejected write, and that readers cause none.
 
 use kontiki_engine::keyspace::cursor::Cursor;
-use kontiki_engine::keyspace::request::{KeyspaceError, RangeRequest};
+use kontiki_engine::keyspace::request::{
+    KeyspaceError, PutRequest, RangeRequest, RequestOp, TxnRequest,
+};
 use kontiki_engine::shard::event::{
     AlarmKind, Notice, ReadRequest, Refusal, Request, Response, WriteRequest,
 };
@@ -109,4 +111,23 @@ fn full_member_has_room_for_tombstones() {
     let keyspace = driver.shard.keyspace();
     assert!(count > 5_000, "{count}");
     assert!(keyspace.size_bytes() + keyspace.deletion_bytes() <= BUDGET_BYTES * 7 / 6);
+}
+
+/// Goal: a put that keeps its value needs room for a copy of it.
+#[test]
+fn kept_values_count() {
+    let mut driver = limited();
+    let value = vec![b'v'; BUDGET_BYTES as usize / 30];
+    driver.call(put("k", value)).1.expect("room");
+    let keeping = RequestOp::Put(PutRequest {
+        key: "k".into(),
+        ignore_value: true,
+        ..PutRequest::default()
+    });
+    let txn = TxnRequest {
+        success: vec![keeping],
+        ..TxnRequest::default()
+    };
+    while driver.call(txn.clone().into()).1.is_ok() {}
+    assert!(driver.shard.keyspace().size_bytes() <= BUDGET_BYTES);
 }
