@@ -134,7 +134,9 @@ fn wrong_base_of_a_lone_member() {
     group.options[0].data_dir = group.home().join("salvaged");
     group.start_missing();
     assert_eq!(value(&group, 0, "b"), Some(document(2_001, 3)));
-    assert!(value(&group, 0, "a").is_some_and(|value| value.starts_with('1')));
+    let found = block_on(async { get(&group.client(0).await, "a").await });
+    let (old, revision) = found.expect("a get").expect("the key");
+    assert!(old.starts_with('1') && revision == 3, "{revision}");
 }
 
 /// Goal: a salvage invents no value for a key whose base is in a lost commit.

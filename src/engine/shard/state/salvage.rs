@@ -456,13 +456,14 @@ impl Salvage {
         let (key, lease) = (&difference.key[..], LeaseId(difference.lease.to_native()));
         let held = self.keys.get(key).map(|live| &live.value);
         let rebuilt = difference.rebuild(held.map_or(&[], |value| value), &self.codec);
-        let is_outdated = rebuilt.is_none();
-        if let Some(value) = rebuilt.map(Box::from).or_else(|| held.cloned()) {
-            self.put(key, value, lease, revision);
+        if let Some(value) = rebuilt {
+            return self.put(key, value.into(), lease, revision);
         }
-        if is_outdated {
-            self.outdated.insert(Bytes::copy_from_slice(key));
+        // The old value keeps its own revision, so that a compare with the lost one fails. The old lease may end.
+        if let Some(live) = self.remove(key) {
+            self.insert(key, LiveVersion { lease, ..live });
         }
+        self.outdated.insert(Bytes::copy_from_slice(key));
     }
 
     fn keys_in(&self, first: &[u8], range_end: &[u8]) -> Vec<Bytes> {

@@ -64,7 +64,7 @@ impl Salvaged {
         let outcome = if is_whole && loaded.is_ok() && self.state.outdated_keys().next().is_none() {
             "none is known to be lost"
         } else {
-            "keys, leases and permissions may be missing, out of date, or back after their deletion"
+            "any keys, leases and permissions may be missing, out of date, or back after their deletion"
         };
         let _ = writeln!(lines, "keys        {}; {outcome}", self.state.key_count());
         if let Some(count) = self.state.v2_count() {
