@@ -46,7 +46,7 @@ fn start(launchers: &[&[&str]], flags: &[&str]) -> Group {
 /// Puts keys that begin with a random digit, so that the deletion of a range leaves scattered keys.
 fn fill(group: &Group) {
     let mut rng = fastrand::Rng::with_seed(1);
-    let value = bytes::Bytes::from(vec![b'v'; VALUE_BYTES]);
+    let value = bytes::Bytes::from(random_value(VALUE_BYTES));
     let mut put = |number| RequestOp {
         request: Some(request_op::Request::RequestPut(PutRequest {
             key: format!("{}/{number}", rng.digit(10)).into(),

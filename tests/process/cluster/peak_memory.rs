@@ -7,7 +7,7 @@ use std::cell::Cell;
 use kontiki_harness::client::{CallStream, Client, block_on};
 use kontiki_harness::messages::watch_request::RequestUnion;
 use kontiki_harness::messages::*;
-use kontiki_harness::values::random_value;
+use kontiki_harness::values::{random_value, seeded_value};
 
 use super::group::{Group, eventually, get, put, wait_for_text};
 use super::readers::memory;
@@ -62,7 +62,7 @@ impl Scale {
         let put = |number: &usize| RequestOp {
             request: Some(request_op::Request::RequestPut(PutRequest {
                 key: key(*number).into(),
-                value: vec![b'v'; self.value_bytes].into(),
+                value: seeded_value(*number as u64, self.value_bytes).into(),
                 ..PutRequest::default()
             })),
         };
@@ -380,7 +380,10 @@ fn survivors_pinned_sparse_slabs() {
         group.kill(0);
         group.start_missing();
         let survivor = get(&group.client(0).await, "0/6").await.expect("a read");
-        assert_eq!(survivor.expect("a key").0, "v".repeat(small.value_bytes));
+        assert_eq!(
+            survivor.expect("a key").0,
+            seeded_value(6, small.value_bytes)
+        );
         let restart = peak_mib(&group, 0);
         println!(
             "peak of {full} MiB when full, {refilled} MiB when refilled, {restart} MiB in the restart"

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use kontiki_harness::client::{Client, block_on};
 use kontiki_harness::messages::*;
+use kontiki_harness::values::random_value;
 
 use crate::cluster::group::{Group, put};
 
@@ -46,7 +47,7 @@ pub(super) fn memory(group: &Group, member: usize, name: &str) -> usize {
 
 /// Writes `count` keys with the prefix `list/`.
 async fn fill(client: &Client, count: usize, value_bytes: usize) {
-    let value = bytes::Bytes::from(vec![b'v'; value_bytes]);
+    let value = bytes::Bytes::from(random_value(value_bytes));
     let keys_per_txn = (MIB / value_bytes).clamp(1, 128);
     let writer = async |first: usize| {
         for first in (first * keys_per_txn..count).step_by(8 * keys_per_txn) {
@@ -231,7 +232,7 @@ fn idle_connections_are_small() {
 fn full_budget_is_visible() {
     let group = start("budget", 64 * MIB);
     block_on(async {
-        let (client, value) = (group.client(0).await, "v".repeat(MIB));
+        let (client, value) = (group.client(0).await, random_value(MIB));
         // The first rejections may pass, when the member frees other memory.
         let (mut number, mut rejected) = (0, 0);
         while rejected < 20 {

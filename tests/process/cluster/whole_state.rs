@@ -3,6 +3,7 @@
 use kontiki_datadir::checkpoint::checkpoints_in;
 use kontiki_harness::client::block_on;
 use kontiki_harness::messages::*;
+use kontiki_harness::values::random_value;
 
 use super::group::{Group, put};
 
@@ -18,7 +19,7 @@ fn compacted(name: &str) -> Group {
         let operation = |number: usize| RequestOp {
             request: Some(request_op::Request::RequestPut(PutRequest {
                 key: format!("{}", number * 7_919 % KEY_COUNT).into(),
-                value: vec![number as u8; VALUE_BYTES].into(),
+                value: random_value(VALUE_BYTES).into(),
                 ..PutRequest::default()
             })),
         };

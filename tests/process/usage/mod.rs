@@ -179,16 +179,16 @@ fn rows_and_history() {
     });
     let table = member.ctl("usage /odd/").expect("a table");
     let expected = [
-        "PREFIX              KEYS  SIZE  OLD VERSIONS  HISTORY SIZE",
-        r#""/odd/\x1b[2J\xff"     1  10 B             0           0 B"#,
-        "(total)                1  10 B             0           0 B",
+        "PREFIX              KEYS  SIZE  OLD VERSIONS  HISTORY SIZE  STORED",
+        r#""/odd/\x1b[2J\xff"     1  10 B             0           0 B    10 B"#,
+        "(total)                1  10 B             0           0 B    10 B",
     ];
     assert_eq!(table.lines().take(3).collect::<Vec<_>>(), expected);
     let text = member.ctl("usage /a/ --cluster -w json").expect("JSON");
     let report: Value = serde_json::from_str(&text).expect("JSON");
     assert_eq!(
         report["total"],
-        json!({"prefix": "L2Ev", "keys": 3, "bytes": 41})
+        json!({"prefix": "L2Ev", "keys": 3, "bytes": 41, "stored_bytes": 41})
     );
     let error = member.ctl("usage --separator 12345678901234567");
     assert!(error.unwrap_err().contains("separator exceeds 16 bytes"));

@@ -5,7 +5,7 @@ use kontiki_engine::shard::event::{LocalRequest, Request};
 use kontiki_engine::shard::{HeapEffects, HeapUsage};
 
 use crate::cluster::{Cluster, assert_renewed, renewal};
-use crate::driver::{Disk, Driver, put, settings};
+use crate::driver::{Disk, Driver, put, random_value, settings};
 use crate::group::Group;
 
 /// Returns a member with a budget of 1,600 MiB, so that holes of 100 MiB are its limit.
@@ -100,9 +100,8 @@ fn writes_wait_for_a_lagging_pass() {
                 ..usage(0, 0)
             };
             measure(group.member(slow), crowded);
-            group
-                .member(leader)
-                .ask(vec![put("a", vec![b'v'; 10_000]); puts]);
+            let requests = (0..puts).map(|_: usize| put("a", random_value(10_000)));
+            group.member(leader).ask(requests.collect());
             group.settle();
             group.member(slow).shard.keyspace().tally().puts
         };
@@ -133,7 +132,7 @@ fn renewals_pass_held_applies() {
     while cluster.group.member(slow).shard.keyspace().tally().puts == puts {
         assert!(puts < 100, "no apply waits");
         cluster
-            .call(leader, put("a", vec![b'v'; 10_000]))
+            .call(leader, put("a", random_value(10_000)))
             .0
             .expect("a put");
         cluster.run(200);

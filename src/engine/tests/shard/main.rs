@@ -48,7 +48,7 @@ use kontiki_engine::shard::event::{
     WriteRequest,
 };
 
-use driver::{Disk, Driver, PATIENCE, everything, put, settings};
+use driver::{Disk, Driver, PATIENCE, everything, put, random_value, settings};
 
 fn fresh() -> Driver {
     Driver::start(Disk::default(), settings())
@@ -294,7 +294,7 @@ fn memory_budget() {
     assert!(driver.call(put("a", "2")).1.is_ok());
 
     let refused = (0..30).find_map(|n| {
-        let big = vec![b'v'; 40_000];
+        let big = random_value(40_000);
         driver.call(put(&format!("{n}"), big)).1.err()
     });
     assert_eq!(refused, Some(Refusal::NoSpace));

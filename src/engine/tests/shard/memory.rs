@@ -1,5 +1,6 @@
 //! The memory budget: what an operator sees of a rejected write, and that readers cause none.
 
+use kontiki_engine::base::FeatureLevel;
 use kontiki_engine::keyspace::cursor::Cursor;
 use kontiki_engine::keyspace::request::{
     KeyspaceError, PutRequest, RangeRequest, RequestOp, TxnRequest,
@@ -8,7 +9,7 @@ use kontiki_engine::shard::event::{
     AlarmKind, Notice, ReadRequest, Refusal, Request, Response, WriteRequest,
 };
 
-use crate::driver::{Disk, Driver, everything, put, settings};
+use crate::driver::{Disk, Driver, everything, put, random_value, settings};
 
 const BUDGET_BYTES: u64 = 1_000_000;
 /// Keys with values of 10 KB, so that one version of each fills 40 % of the budget.
@@ -23,7 +24,7 @@ fn limited() -> Driver {
 /// Writes all keys anew, and compacts physically.
 fn rewrite(driver: &mut Driver) {
     for number in 0..KEYS {
-        let written = driver.call(put(&format!("{number}"), vec![b'v'; 10_000]));
+        let written = driver.call(put(&format!("{number}"), random_value(10_000)));
         assert!(written.1.is_ok(), "{written:?}");
     }
     let revision = driver.shard.keyspace().committed_revision();
@@ -116,7 +117,11 @@ fn full_member_has_room_for_tombstones() {
 /// Goal: a put that keeps its value needs room for a copy of it.
 #[test]
 fn kept_values_count() {
-    let mut driver = limited();
+    let mut settings = settings();
+    settings.memory_budget_bytes = BUDGET_BYTES;
+    // At a later level, the copies of any value shrink to differences.
+    (settings.level, settings.stored_level) = (FeatureLevel::OLDEST, FeatureLevel::OLDEST);
+    let mut driver = Driver::start(Disk::default(), settings);
     let value = vec![b'v'; BUDGET_BYTES as usize / 30];
     driver.call(put("k", value)).1.expect("room");
     let keeping = RequestOp::Put(PutRequest {

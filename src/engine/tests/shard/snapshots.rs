@@ -15,7 +15,7 @@ use kontiki_engine::shard::event::{
     BackupSource, LocalRequest, ReadRequest, Refusal, Response, WriteRequest,
 };
 
-use crate::driver::{Disk, Driver, put, settings};
+use crate::driver::{Disk, Driver, put, random_value, settings};
 use crate::group::Group;
 use crate::install::{LIMITS, TIGHT_LIMITS, far_behind_with, installs};
 
@@ -57,11 +57,18 @@ fn save(driver: &mut Driver) -> Vec<u8> {
     read(driver, &source).unwrap().into_values().collect()
 }
 
+/// Returns a random value that begins with `byte`.
+fn value(byte: u8) -> Vec<u8> {
+    let mut value = random_value(VALUE_BYTES);
+    value[0] = byte;
+    value
+}
+
 /// Writes the first `count` keys.
 #[track_caller]
 fn write(driver: &mut Driver, count: usize, byte: u8) {
     for number in 0..count {
-        let written = driver.call(put(&number.to_string(), vec![byte; VALUE_BYTES]));
+        let written = driver.call(put(&number.to_string(), value(byte)));
         assert!(written.1.is_ok(), "key {number}: {written:?}");
         measure(driver);
     }
@@ -99,7 +106,7 @@ fn retaining() -> (Driver, Box<BackupSource>) {
 /// Writes until a put waits. Returns the number of that request.
 fn fill(driver: &mut Driver) -> u32 {
     let mut wait = |_| {
-        let number = driver.ask(vec![put("more", vec![3; VALUE_BYTES])])[0];
+        let number = driver.ask(vec![put("more", value(3))])[0];
         driver.settle();
         let written = driver.take(number).map(|(_, result)| result.unwrap());
         written.is_none().then_some(number)
@@ -113,7 +120,7 @@ fn needs_no_disk() {
     let mut driver = start(|_| {});
     write(&mut driver, 2, 1);
     (driver.checkpoint_space, driver.space) = (false, false);
-    while driver.call(put("0", vec![2; VALUE_BYTES])).1.is_ok() {}
+    while driver.call(put("0", value(2))).1.is_ok() {}
     let saved = save(&mut driver);
     assert_eq!(
         saved.len() as i64,
@@ -140,7 +147,7 @@ fn needs_no_leader() {
 #[test]
 fn works_under_the_alarm() {
     let mut driver = start(|settings| settings.memory_budget_bytes = LIMIT_BYTES);
-    while driver.call(put("k", vec![1; VALUE_BYTES])).1.is_ok() {}
+    while driver.call(put("k", value(1))).1.is_ok() {}
     assert_eq!(driver.shard.status().alarms.len(), 1);
     let (expected, source) = (save(&mut driver), begin(&mut driver));
     source.scope.handle.note_stall(true);
@@ -259,9 +266,7 @@ fn users_are_those_of_the_keys() {
     let (leader, follower) = (group.leader(), group.followers()[0]);
     let write = |group: &mut Group, count, byte| {
         for _ in 0..count {
-            group
-                .call(leader, put("k", vec![byte; VALUE_BYTES]))
-                .unwrap();
+            group.call(leader, put("k", value(byte))).unwrap();
         }
     };
     write(&mut group, 50, 1);

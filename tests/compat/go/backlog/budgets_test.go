@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -83,7 +82,7 @@ func startAboveBudget(t *testing.T, relay func(string) string) cluster {
 	c := start(t, member.Subject(t), member.Options{Relay: relay, FlagsOf: func(number int) []string {
 		return []string{fmt.Sprint("--memory-budget-bytes=", budgetsMiB[number]<<20)}
 	}})
-	value := strings.Repeat("v", 1<<20)
+	value := member.RandomValue(1 << 20)
 	for number := range budgetsMiB[third] * 3 / 2 {
 		member.Await(t, func() error { _, err := c.clients[leader].Put(c.ctx, fmt.Sprint("data/", number), value); return err })
 	}
@@ -95,7 +94,7 @@ func startAboveBudget(t *testing.T, relay func(string) string) cluster {
 // keepGrowing puts new keys at the first leader and at the small member. It counts successes and NOSPACE, and no other errors.
 func (c cluster) keepGrowing(prefix string) (stored, rejected *atomic.Int64, stop func()) {
 	stored, rejected = new(atomic.Int64), new(atomic.Int64)
-	clients, value := []int{leader, third}, strings.Repeat("v", 10_000)
+	clients, value := []int{leader, third}, member.RandomValue(10_000)
 	var serial atomic.Int64
 	return stored, rejected, c.repeat(len(clients), func(ctx context.Context, number int) {
 		_, err := c.clients[clients[number]].Put(ctx, fmt.Sprint(prefix, serial.Add(1)), value)

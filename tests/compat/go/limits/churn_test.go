@@ -11,7 +11,6 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -105,7 +104,7 @@ func startChurn(t *testing.T, containerMiB, count int, flags ...string) *churn {
 
 // fillUp waits until puts have room, and then puts new keys until they have none.
 func (c *churn) fillUp(valueBytes int) {
-	value, seed := strings.Repeat("v", valueBytes), c.Uint64()
+	value, seed := member.RandomValue(valueBytes), c.Uint64()
 	put := func(random *rand.Rand) error {
 		puts := make([]clientv3.Op, min(128, mib/2/valueBytes))
 		for i := range puts {
