@@ -268,6 +268,7 @@ fn checkpoint_of_a_cluster_with_the_same_id() {
     let (data, foreign) = (group.options[0].data_dir.clone(), group.home().join("f"));
     group.start_missing();
     backup(&group, "foreign");
+    group.checkpoint(0);
     stop(&mut group, 0);
     fs::rename(&data, &foreign).expect("moved");
     group.start_missing();

@@ -23,6 +23,8 @@ use crate::cluster::group::{Group, TIME_MAX, get, program, put, wait_for_text};
 
 const SEGMENT: &str = "shard-0/wal/0000000000000001.wal";
 const SPARE: &str = "shard-0/wal/0000000000000002.wal";
+/// Beginning of each value.
+const MARK: &str = "a value";
 const KEYS: usize = 30;
 const ALL_READS: Fault = Fault::AllReads { has_begun: false };
 const PROBE_FAILED: &str = "A disk write probe also failed";
@@ -59,9 +61,8 @@ impl Bed {
         block_on(async {
             let client = self.group.client(0).await;
             for key in keys {
-                put(&client, &key.to_string(), &random_value(size))
-                    .await
-                    .expect("a put");
+                let value = MARK.to_owned() + &random_value(size - MARK.len());
+                put(&client, &key.to_string(), &value).await.expect("a put");
             }
         });
     }
@@ -328,7 +329,9 @@ fn a_write_may_be_hidden() {
 
     bed.group.kill(0);
     let head = bed.head();
-    let first_value = head.windows(100).position(|bytes| bytes == [b'v'; 100]);
+    let first_value = head
+        .windows(MARK.len())
+        .position(|bytes| bytes == MARK.as_bytes());
     bed.break_page(
         SEGMENT,
         first_value.expect("a put") as u64 / PAGE,
