@@ -201,6 +201,8 @@ pub struct Conditions {
     pub has_read_errors: bool,
     /// When checkpoints are taken.
     pub checkpoints: CheckpointLimits,
+    /// Thresholds for cold values, from always to only by the budget. Members differ, and take the next at each start.
+    pub plain_bytes_max: [u64; 4],
     /// Checks before a change of the membership.
     pub membership: MembershipRules,
     /// Whether the operator waits for the response to a change before it asks for the next one.
@@ -301,6 +303,8 @@ impl Conditions {
             sync_time: dice.time(Duration::from_micros(50), millis(4)),
             slow_sync_time: dice.time(millis(20), millis(400)),
             segment_size_bytes,
+            plain_bytes_max: [16, 17, 18, 19]
+                .map(|stream| [0, 3_000, 50_000, u64::MAX][Dice::new(seed, stream).place(4)]),
             has_read_errors: Dice::new(seed, 13).below(3) == 0,
             value_long_max: usize::try_from(value_long_max).expect("far below a segment"),
             turn_steps: [7, 64, 2_048, 2_048][dice.place(4)],

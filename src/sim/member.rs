@@ -9,7 +9,9 @@ use kontiki_engine::base::advice::RETRANSMISSION_MS_SHORT;
 use kontiki_engine::base::limits::WRITE_KEYS_DEFAULT;
 use kontiki_engine::base::planted::{Defect, Planted};
 use kontiki_engine::base::timeouts::PRIORITY_DEFAULT;
-use kontiki_engine::base::{ClusterId, HistoryId, Incarnation, Index, Instant, MemberId, ShardId};
+use kontiki_engine::base::{
+    ClusterId, FeatureLevel, HistoryId, Incarnation, Index, Instant, MemberId, ShardId,
+};
 use kontiki_engine::checkpoint::Source;
 use kontiki_engine::keyspace::Keyspace;
 use kontiki_engine::keyspace::auth::AuthTable;
@@ -290,6 +292,7 @@ impl Member {
         }
         self.disk.name_checkpoint(position.index, Source::Member);
         self.disk.finish_checkpoint(position.index);
+        self.disk.level = FeatureLevel::NEWEST;
         self.known.just_cut = true;
     }
 
@@ -524,6 +527,7 @@ impl Member {
             token_ttl: std::time::Duration::from_mins(5),
             auto_compaction: None,
             memory_budget_bytes: budget_bytes.unwrap_or(u64::MAX),
+            plain_bytes_max: conditions.plain_bytes_max[(self.number + self.life as usize) % 4],
             election_timeout: flags.election_timeout,
             seed,
             planted,

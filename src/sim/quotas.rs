@@ -1,13 +1,15 @@
 //! Small quotas and memory budgets, and the operator's response to alarms: delete, compact, disarm.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
-use kontiki_engine::base::limits::RECLAIM_HEADROOM_DIVISOR;
+use kontiki_engine::base::limits::{DIFFERENCE_VALUE_BYTES_MIN, RECLAIM_HEADROOM_DIVISOR};
 use kontiki_engine::keyspace::request::{DeleteRangeRequest, PutRequest};
 use kontiki_engine::raft::majority_value;
 use kontiki_engine::shard::HeapUsage;
 use kontiki_engine::shard::event::{AlarmKind, AlarmRequest, Request, WriteRequest};
 
-use super::checker::history::value_of;
+use super::checker::history::{TEXT_ALPHABET, value_of};
 use super::checker::{Promise, Verdict, Violation, broken};
 use super::clock::Moment;
 use super::cluster::{Cluster, Next};
@@ -65,7 +67,7 @@ impl Process {
         let eighths = now.since(Moment(0)).as_secs() / 2 % 4;
         self.setup.limit.map_or(0, |limit| {
             let keyspace = self.shard.keyspace();
-            keyspace.size_bytes() + keyspace.retained_bytes() + limit.bytes * eighths / 8
+            keyspace.stored_bytes() + keyspace.retained_bytes() + limit.bytes * eighths / 8
         })
     }
 }
@@ -114,8 +116,24 @@ impl Cluster {
         let kept =
             keyspace.compacted_revision().max(1) + 1..=keyspace.committed_revision().min(revision);
         let changes = kept.filter_map(|revision| self.history.model().changes(revision));
-        let values = changes.flatten().filter_map(|change| change.value.as_ref());
-        let bytes: u64 = values.map(|value| value.len() as u64).sum();
+        let values = changes
+            .flatten()
+            .filter_map(|change| Some((&change.key, change.value.as_ref()?)));
+        let is_budget = self
+            .conditions
+            .setup
+            .limit
+            .is_some_and(|limit| limit.is_budget);
+        let (mut bytes, mut last_large) = (0, BTreeMap::new());
+        for (key, value) in values {
+            match is_budget && value.len() >= DIFFERENCE_VALUE_BYTES_MIN {
+                true => drop(last_large.insert(key, value)),
+                false => bytes += value.len() as u64,
+            }
+        }
+        // A budget counts stored bytes. No packing saves the random bytes of a value that has no large successor.
+        let last_bytes = last_large.into_values().flat_map(|value| value.iter());
+        bytes += last_bytes.filter(|byte| **byte >= TEXT_ALPHABET).count() as u64;
         if bytes > limit_bytes + limit_bytes / RECLAIM_HEADROOM_DIVISOR {
             return Err(broken(
                 Promise::WithinLimit,

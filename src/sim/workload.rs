@@ -15,7 +15,7 @@ use kontiki_engine::keyspace::request::{
 };
 use kontiki_engine::shard::event::{LeaseRequest, LocalRequest, Request, WriteRequest};
 
-use super::checker::history::{History, edit_of, value_of};
+use super::checker::history::{History, edit_of, text_of, value_of};
 use super::conditions::Conditions;
 use super::dice::Dice;
 
@@ -228,7 +228,10 @@ impl Workload {
             1 | 2 => DOCUMENT_BYTES.start + self.dice.place(DOCUMENT_BYTES.len() / 2),
             _ => self.dice.place(64),
         };
-        value_of(operation, number, padding)
+        match self.dice.below(2) {
+            0 => value_of(operation, number, padding),
+            _ => text_of(operation, number, padding),
+        }
     }
 
     fn put(&mut self, history: &History, key: Bytes, number: usize) -> PutRequest {

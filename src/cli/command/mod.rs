@@ -247,7 +247,8 @@ fn with_configuration(
 impl Command {
     fn run(self, member_flags: &[String]) -> ExitCode {
         let inspect = |name, flags: offline::Inspect, on_loss| {
-            with_configuration(Some(name), member_flags, |config, _| {
+            with_configuration(Some(name), member_flags, |mut config, _| {
+                member::plan_offline_memory(&mut config);
                 flags.run(&config, on_loss)
             })
         };
@@ -267,7 +268,8 @@ impl Command {
             Command::Inspect(flags) => inspect("inspect", flags, ExitCode::SUCCESS),
             Command::Verify(flags) => inspect("verify", flags, ExitCode::FAILURE),
             Command::Recover(recover) => match recover.check(member_flags) {
-                Ok(()) => with_configuration(Some("recover"), member_flags, |config, _| {
+                Ok(()) => with_configuration(Some("recover"), member_flags, |mut config, _| {
+                    member::plan_offline_memory(&mut config);
                     recover.run(&config)
                 }),
                 Err(text) => fail(text),

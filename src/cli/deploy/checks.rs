@@ -28,12 +28,19 @@ pub(super) const TOO_FEW_VOTERS: &str =
 /// Log destinations that are not files.
 const LOG_STREAMS: [&str; 4] = ["default", "stderr", "stdout", "systemd/journal"];
 
+/// Size of a cluster's data. The quota counts the plain size, and the memory budget the stored one.
+#[derive(Clone, Copy, Default)]
+pub(super) struct DataSize {
+    pub(super) plain_bytes: u64,
+    pub(super) stored_bytes: u64,
+}
+
 /// Rejects a limit that is lowered too far. Only the leader enforces limits, so a restart would show the fault too late.
 pub(super) fn limits(
     inventory: &Inventory,
     host: &Host,
     report: &Report,
-    data_bytes: u64,
+    data: DataSize,
 ) -> Result<(), Error> {
     let (old, new) = (
         unit_settings(&report.text(DROP_IN_PATH)),
@@ -44,13 +51,13 @@ pub(super) fn limits(
             QUOTA,
             new.limits.quota_bytes,
             QUOTA_BYTES_DEFAULT.unsigned_abs(),
-            data_bytes + QUOTA_ROOM_BYTES,
+            data.plain_bytes + QUOTA_ROOM_BYTES,
         ),
         (
             BUDGET,
             new.memory_budget_bytes,
             u64::MAX,
-            data_bytes + MEMORY_ROOM_BYTES,
+            data.stored_bytes + MEMORY_ROOM_BYTES,
         ),
         (
             "max-request-bytes",
@@ -137,11 +144,12 @@ pub(super) fn lost_timeouts(found: Option<&TimeoutsResponse>) -> Option<String> 
 /// Rejects limits under which a new cluster would begin full. `data` is the output of `kontiki verify`.
 pub(super) fn room(inventory: &Inventory, host: &Host, data: &Report) -> Result<(), Error> {
     let ends = outputs::shards(data);
-    let sizes = Vec::from_iter(ends.iter().map(|end| end.last_entry.keyspace_bytes));
+    let entries = ends.iter().map(|end| end.last_entry);
     let config = inventory.config(host);
     // Each shard has the whole quota.
-    let largest = sizes
-        .iter()
+    let largest = entries
+        .clone()
+        .map(|last| last.keyspace_bytes)
         .max()
         .ok_or_else(|| Error::NoLog(host.name.clone()))?;
     at_least(
@@ -150,11 +158,12 @@ pub(super) fn room(inventory: &Inventory, host: &Host, data: &Report) -> Result<
         config.limits.quota_bytes,
         largest + QUOTA_ROOM_BYTES,
     )?;
+    let stored = entries.map(|last| last.stored_bytes.unwrap_or(last.keyspace_bytes));
     at_least(
         host,
         BUDGET,
         config.memory_budget_bytes,
-        sizes.iter().sum::<u64>() + MEMORY_ROOM_BYTES,
+        stored.sum::<u64>() + MEMORY_ROOM_BYTES,
     )
 }
 

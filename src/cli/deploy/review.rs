@@ -21,7 +21,12 @@ pub(super) fn change(deployment: &Deployment, states: &[State]) -> Result<(), Er
 /// Reviews a restore or recovery. The size of its data is not known yet.
 pub(super) fn replacement(inventory: &Inventory, states: &[State]) -> Result<(), Error> {
     for state in states.iter().filter(|state| !state.host.retired) {
-        checks::limits(inventory, state.host, &state.report, 0)?;
+        checks::limits(
+            inventory,
+            state.host,
+            &state.report,
+            checks::DataSize::default(),
+        )?;
     }
     Ok(())
 }
@@ -43,7 +48,21 @@ fn check_settings(inventory: &Inventory, states: &[State]) -> Result<(), Error> 
     let leader = states.iter().find(|state| state.facts.leads);
     let measured = leader.and_then(|leader| leader.timeouts.as_ref());
     let statuses = states.iter().filter_map(|state| state.status.as_ref());
-    let data_bytes = statuses.map(|status| status.db_size.unsigned_abs()).max();
+    let plain_bytes = statuses
+        .map(|status| status.db_size.unsigned_abs())
+        .max()
+        .unwrap_or(0);
+    // Each member can pack as far as any other has. One that lags shows too little of both sizes, so their ratio counts.
+    let stored_bytes = serving.clone().filter_map(|state| {
+        let sum = |name| state.metrics.as_ref()?.sum(name);
+        let ratio =
+            sum("kontiki_keyspace_stored_bytes")? / sum("etcd_mvcc_db_total_size_in_bytes")?;
+        Some((ratio * plain_bytes as f64) as u64)
+    });
+    let data = checks::DataSize {
+        plain_bytes,
+        stored_bytes: stored_bytes.fold(plain_bytes, u64::min),
+    };
     for state in states.iter().filter(|state| !state.host.retired) {
         if state.facts.is_installed {
             for line in &state.differences {
@@ -56,12 +75,7 @@ fn check_settings(inventory: &Inventory, states: &[State]) -> Result<(), Error> 
             .next()
             .filter(|_| !state.facts.has_data)
             .unwrap_or(state);
-        checks::limits(
-            inventory,
-            state.host,
-            &deployed.report,
-            data_bytes.unwrap_or(0),
-        )?;
+        checks::limits(inventory, state.host, &deployed.report, data)?;
         // A repair must not depend on `kontiki timeouts set --force`, which needs a leader.
         if measured.is_some() || !states.iter().any(|state| state.report.has_member()) {
             checks::election_timeout(inventory, state.host, &deployed.report, measured)?;

@@ -177,6 +177,7 @@ mod tests {
                 revision: last_index.cast_signed(),
                 committed_revision: commit_index.cast_signed(),
                 keyspace_bytes: 1,
+                stored_bytes: None,
             },
         };
         shards.iter().map(shard).collect()

@@ -653,9 +653,15 @@ fn upgrades_need_a_recent_cluster() {
 #[test]
 fn limits_leave_room() {
     let pki = tempfile::tempdir().unwrap();
-    for (old, new, data_bytes, is_valid) in [
+    for (old, new, plain_bytes, is_valid) in [
         ("", "quota-backend-bytes: 8", 0, false),
         ("", "memory-budget-bytes: 2e8", 1 << 30, false),
+        (
+            "",
+            "memory-budget-bytes: 5e8, quota-backend-bytes: 3e10",
+            1 << 30,
+            true,
+        ),
         ("", "quota-backend-bytes: 1e9", 1 << 20, true),
         ("quota-backend-bytes: 8e9", "", 3 << 30, false),
         (
@@ -678,7 +684,11 @@ fn limits_leave_room() {
     ] {
         let report = deployed(pki.path(), &format!("settings: {{{old}}}"));
         let inventory = single(&format!("settings: {{{new}}}"));
-        let outcome = checks::limits(&inventory, &inventory.hosts[0], &report, data_bytes);
+        let data = checks::DataSize {
+            plain_bytes,
+            stored_bytes: plain_bytes / 3,
+        };
+        let outcome = checks::limits(&inventory, &inventory.hosts[0], &report, data);
         assert_eq!(outcome.is_ok(), is_valid, "{old} -> {new}");
     }
 }

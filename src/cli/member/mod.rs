@@ -23,6 +23,12 @@ use crate::etcd_names::{self, Program};
 use crate::terminal::output::{fail, finish};
 use crate::terminal::read_at_most;
 
+/// Sets the memory budget that a start would have, so that a command packs the state as far as the member did.
+pub(crate) fn plan_offline_memory(config: &mut Config) {
+    let limit = MemoryLimit::read(Path::new("/"));
+    memory_budget::set(server::plan_memory(config, limit.bytes).budget_bytes);
+}
+
 /// Runs a member until it is told to stop.
 pub(crate) fn serve(mut config: Config, notices: Vec<Notice>) -> ExitCode {
     kontiki_runtime::io::heap::begin_small();

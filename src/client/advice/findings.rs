@@ -122,6 +122,16 @@ impl Facts {
             }
             found.push(finding(fact, advice));
         }
+        let sizes = [
+            "etcd_mvcc_db_total_size_in_bytes",
+            "kontiki_keyspace_stored_bytes",
+        ];
+        let packed = match sizes.map(|name| self.metrics.sum(name).map(|sum| size(sum as i64))) {
+            [Some(plain), Some(stored)] if plain != stored => {
+                format!("; its data of {plain} is packed into {stored}")
+            }
+            _ => String::new(),
+        };
         for (flag, sizes) in [
             ("--quota-backend-bytes", self.near_quota()),
             ("--memory-budget-bytes", self.near_budget()),
@@ -129,7 +139,7 @@ impl Facts {
             if let Some((used, limit)) = sizes {
                 found.push(finding(
                     format!(
-                        "it uses {} of the {} of {flag}",
+                        "it uses {} of the {} of {flag}{packed}",
                         size(used as i64),
                         size(limit as i64)
                     ),

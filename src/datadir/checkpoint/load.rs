@@ -3,11 +3,14 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use kontiki_engine::base::limits::CHECKPOINT_BLOCK_BYTES;
+use kontiki_engine::base::limits::{CHECKPOINT_BLOCK_BYTES, SLICE_STEPS_MAX};
 use kontiki_engine::base::{ClusterId, Index, ShardId};
 use kontiki_engine::checkpoint::{CheckpointError, CheckpointId, Reader, Restored, Source};
+use kontiki_engine::keyspace::cold::MemoryUse;
+use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::shard::held::Held;
 use kontiki_engine::shard::restart::Checkpoints;
+use kontiki_runtime::io::{heap, memory_budget};
 
 use crate::directory::{DirectoryError, failed, files_in};
 use crate::media::is_media_error;
@@ -137,6 +140,12 @@ fn load(
 ) -> Result<(Restored, Option<Held>), FileError> {
     let mut reader = Reader::new(cluster, shard);
     read_ahead(path, |piece| {
+        // The file may come from a member with more memory.
+        reader.note_memory(MemoryUse {
+            used_bytes: heap::allocated_bytes(),
+            budget_bytes: memory_budget::bytes(),
+        });
+        while reader.pack(&mut Steps::new(SLICE_STEPS_MAX)) {}
         piece
             .chunks(CHECKPOINT_BLOCK_BYTES)
             .try_for_each(|block| reader.push(block).map_err(FileError::from))

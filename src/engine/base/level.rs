@@ -26,24 +26,15 @@ impl fmt::Display for FeatureLevel {
 
 /// Format or behaviour that depends on the level of the cluster.
 ///
-/// The features below [`Feature::Baseline`] only decide what each member computes alone from a state. All releases must
+/// A feature below [`Feature::Baseline`] only decides what each member computes alone from a state. All releases must
 /// agree on that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
-    Leases,
-    /// Users and roles.
-    Auth,
     /// Digests that cover users and roles.
     AuthDigest,
-    /// The remaining time of a lease.
-    LeaseCheckpoints,
-    /// The store of the v2 API.
-    V2,
-    /// The version without a key that marks a bumped revision.
-    BumpMarker,
     /// All entries and messages that have no later feature.
     Baseline,
-    /// Puts that are logged as the difference from the previous value.
+    /// Puts that are logged as the difference from the previous value, and packed versions.
     Differences,
 }
 
@@ -52,10 +43,7 @@ impl Feature {
     #[must_use]
     pub const fn level(self) -> FeatureLevel {
         match self {
-            Feature::Leases => FeatureLevel(3),
-            Feature::Auth => FeatureLevel(4),
-            Feature::AuthDigest | Feature::LeaseCheckpoints | Feature::V2 => FeatureLevel(7),
-            Feature::BumpMarker => FeatureLevel(8),
+            Feature::AuthDigest => FeatureLevel(7),
             Feature::Baseline => FeatureLevel::OLDEST,
             Feature::Differences => FeatureLevel(13),
         }

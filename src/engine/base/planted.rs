@@ -152,6 +152,8 @@ pub enum Defect {
     ResumesWithoutLimit,
     /// A follower on an old copy of its directory keeps its vote, although its leader has noticed.
     OldCopyVotes,
+    /// A version is packed against an uncommitted one, which a truncation may take away.
+    PackedAgainstUncommitted,
 }
 
 impl Defect {
@@ -234,6 +236,7 @@ impl Defect {
         Defect::ReportsErased,
         Defect::ResumesWithoutLimit,
         Defect::OldCopyVotes,
+        Defect::PackedAgainstUncommitted,
     ];
 }
 

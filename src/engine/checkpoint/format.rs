@@ -350,6 +350,11 @@ pub(super) fn parse_header(stream: &[u8]) -> Result<Origin, HeaderError> {
     })
 }
 
+/// Returns whether a valid header is that of a state which may have packed values.
+pub(super) fn allows_packed(stream: &[u8]) -> bool {
+    u32_at(stream, VERSION_OFFSET) > FORMAT_PLAIN
+}
+
 pub(super) fn write_row(row: &Row, stream: &mut impl Sink) {
     let mut head = [0; ROW_HEAD_BYTES];
     head[KIND_OFFSET] = KIND_ROW;

@@ -9,7 +9,9 @@ use crate::checkpoint::format::{
     FORMAT_VERSION, HeaderError, Origin, Row, TABLE_LEASES, TABLE_V2, leases_of, parse_header,
 };
 use crate::checkpoint::scan::{Found, Scanner};
+use crate::keyspace::cold::MemoryUse;
 use crate::keyspace::state::{StateBuilder, StateError};
+use crate::keyspace::steps::Steps;
 use crate::keyspace::{KEY_OVERHEAD_BYTES, Keyspace, VERSION_OVERHEAD_BYTES, v2};
 
 /// Why bytes are not a checkpoint, or not the one that is wanted.
@@ -102,6 +104,8 @@ pub struct Reader {
     state: Option<StateBuilder>,
     state_bytes: u64,
     has_large_values: bool,
+    /// Measurement that the state has yet to get.
+    memory: Option<MemoryUse>,
 }
 
 impl Reader {
@@ -117,6 +121,7 @@ impl Reader {
             state: None,
             state_bytes: 0,
             has_large_values: false,
+            memory: None,
         }
     }
 
@@ -144,6 +149,23 @@ impl Reader {
         self.scanner.is_complete()
     }
 
+    /// Takes a measurement, by which [`Self::pack`] works.
+    pub fn note_memory(&mut self, memory: MemoryUse) {
+        self.memory = Some(memory);
+    }
+
+    /// Packs the values so far for the rest of the slice, as far as the memory needs it. Returns whether more is left: the
+    /// next block should wait then.
+    pub fn pack(&mut self, steps: &mut Steps) -> bool {
+        let Some(state) = self.state.as_mut().filter(|_| self.scanner.allows_packed) else {
+            return false;
+        };
+        if let Some(memory) = self.memory.take() {
+            state.note_memory(memory);
+        }
+        state.pack(steps)
+    }
+
     /// Reads the next block.
     ///
     /// # Errors
@@ -159,6 +181,7 @@ impl Reader {
             state,
             state_bytes,
             has_large_values,
+            ..
         } = self;
         scanner.push(block, |found| {
             if origin.is_none() {
@@ -271,7 +294,6 @@ mod tests {
     use crate::keyspace::apply::ApplyJob;
     use crate::keyspace::effects::Effect;
     use crate::keyspace::state::StateWalk;
-    use crate::keyspace::steps::Steps;
 
     const CLUSTER: ClusterId = ClusterId(0xc1);
     const SHARD: ShardId = ShardId(2);

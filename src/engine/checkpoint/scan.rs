@@ -6,8 +6,8 @@
 use crate::base::checksum::Crc32c;
 use crate::base::limits::{CHECKPOINT_ROW_BYTES_MAX, CHECKPOINT_ROWS_BYTES_MAX, VERSION_BYTES_MAX};
 use crate::checkpoint::format::{
-    End, Item, ItemError, Origin, Row, STREAM_HEADER_BYTES, TABLE_LEASES, TABLE_V2, open_block,
-    parse_item,
+    End, Item, ItemError, Origin, Row, STREAM_HEADER_BYTES, TABLE_LEASES, TABLE_V2, allows_packed,
+    open_block, parse_item,
 };
 use crate::checkpoint::read::{CheckpointError, parse_origin};
 use crate::keyspace::Form;
@@ -43,6 +43,8 @@ pub struct Scanner {
     counted: End,
     rows_bytes: usize,
     has_origin: bool,
+    /// Whether the format has packed values, which proves the feature level.
+    pub(super) allows_packed: bool,
     ended: bool,
     last_seen: bool,
 }
@@ -116,8 +118,7 @@ impl Scanner {
                 return Ok(0);
             }
             each(Found::Origin(parse_origin(stream)?))?;
-
-            self.has_origin = true;
+            (self.has_origin, self.allows_packed) = (true, allows_packed(stream));
             taken = STREAM_HEADER_BYTES;
         }
         loop {

@@ -19,7 +19,7 @@ use super::history::ChangeKind;
 use super::leases::Grant;
 use super::leases::lease_of;
 use super::range::Scan;
-use super::record::{Form, Key, Record};
+use super::record::{Form, Key, Record, packable_bytes};
 use super::request::{DeleteRangeResponse, PutResponse, ResponseOp, TxnResponse};
 use super::revision::{Revision, View};
 use super::span::Span;
@@ -306,7 +306,7 @@ impl ApplyJob {
                     at,
                     prev_kv,
                 };
-                self.put(keyspace, put, |newest| {
+                self.put(keyspace, put, steps, |newest| {
                     Record::put(newest, at, value, lease.0)
                 });
             }
@@ -460,6 +460,7 @@ impl ApplyJob {
         &mut self,
         keyspace: &mut Keyspace,
         put: Put<'_>,
+        steps: &mut Steps,
         make: impl FnOnce(Option<&Record>) -> Record,
     ) {
         let Put {
@@ -475,6 +476,7 @@ impl ApplyJob {
         let pushed = keyspace.keys.push(key, |newest| {
             left = lease_of(newest);
             if prev_kv && let Some(live) = newest.filter(|newest| newest.is_live()) {
+                steps.take_many(live.expand_steps());
                 let key = Bytes::copy_from_slice(key);
                 response.prev_kv = Some(Box::new(answer::single(key, live, Parts::ALL, || {
                     live.newest_plain(&keyspace.codec)
@@ -486,6 +488,7 @@ impl ApplyJob {
         });
         keyspace.size_bytes +=
             value_bytes + VERSION_OVERHEAD_BYTES + if pushed.is_new { key_bytes(key) } else { 0 };
+        keyspace.packing.untried_bytes += packable_bytes(value_bytes as usize);
         keyspace.tally.puts += 1;
         keyspace.tally.put_bytes += key.len() as u64 + value_bytes;
         keyspace.tally.value_bytes += value_bytes;
@@ -506,7 +509,7 @@ impl ApplyJob {
     ) -> bool {
         if !matches!(self.active, Active::Undo(_)) {
             let at = self.next_revision();
-            if let Some((record, previous)) = keyspace.rebuild(difference, at) {
+            if let Some((record, previous)) = keyspace.rebuild(difference, at, steps) {
                 let size = record.value_bytes();
                 let charge = keyspace.reclaim.charge();
                 steps.take_many(REBUILD_STEPS + PUT_STEPS + Steps::of_bytes(size) + charge);
@@ -519,7 +522,7 @@ impl ApplyJob {
                     at,
                     prev_kv,
                 };
-                self.put(keyspace, put, |_| record);
+                self.put(keyspace, put, steps, |_| record);
                 let (_, key) = keyspace.history.newest().expect("the put is a change");
                 keyspace.packing.note_update(key.clone(), at, previous);
                 return true;

@@ -124,6 +124,7 @@ impl Keyspace {
                 continue;
             }
             steps.take_many(DIFFERENCE_STEPS + Steps::of_bytes(value.len() + base.value_bytes()));
+            steps.take_many(base.expand_steps());
             let base = base.newest_plain(&self.codec);
             let frame = self
                 .codec
@@ -156,12 +157,11 @@ impl Keyspace {
         &self,
         difference: &ArchivedDifference,
         at: Revision,
+        steps: &mut Steps,
     ) -> Option<(Record, (Revision, usize))> {
-        let base = self
-            .keys
-            .find(&difference.key)?
-            .newest()
-            .newest_plain(&self.codec);
+        let base = self.keys.find(&difference.key)?.newest();
+        steps.take_many(base.expand_steps());
+        let base = base.newest_plain(&self.codec);
         let (lease, mut is_complete) = (difference.lease.to_native(), false);
         let record = base.next(at, lease, difference.value_bytes()?, |value| {
             is_complete = self.codec.expand(&difference.frame, base.value(), value);
@@ -248,13 +248,23 @@ pub(super) struct Attempts {
 }
 
 impl Attempts {
-    pub(super) fn skips_next(&mut self) -> bool {
+    /// Calls `work`, unless this attempt is skipped.
+    pub(super) fn attempt<T>(&mut self, work: impl FnOnce() -> Option<T>) -> Option<T> {
+        if self.skips_next() {
+            return None;
+        }
+        let result = work();
+        self.note(result.is_some());
+        result
+    }
+
+    fn skips_next(&mut self) -> bool {
         let skips = self.skips;
         self.skips = skips.saturating_sub(1);
         skips > 0
     }
 
-    pub(super) fn note(&mut self, is_hit: bool) {
+    fn note(&mut self, is_hit: bool) {
         self.misses = if is_hit {
             0
         } else {

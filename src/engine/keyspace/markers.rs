@@ -32,10 +32,6 @@ impl StateVersion<'_> {
 }
 
 impl Keyspace {
-    pub(crate) fn has_bump_marker(&self) -> bool {
-        self.keys.find(&[]).is_some()
-    }
-
     /// Returns the oldest revision with all its events, for a reader whose floor is `main`.
     pub(super) fn first_whole_revision(&self, main: i64) -> i64 {
         let is_at_floor = |key: &[u8]| {

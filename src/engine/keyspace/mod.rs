@@ -33,6 +33,7 @@ pub mod prefetch;
 
 pub mod txn;
 
+pub mod cold;
 pub mod difference;
 mod packing;
 
@@ -124,7 +125,7 @@ pub struct Tally {
     pub saved_bytes: u64,
     /// Part of `puts` that was logged as differences.
     pub differences: u64,
-    /// Versions that were packed after an update.
+    /// Versions that were packed.
     pub packed: u64,
     pub deletions: u64,
     pub leases_granted: u64,
@@ -162,7 +163,7 @@ pub struct Keyspace {
     packing: Packing,
     tally: Tally,
     size_bytes: u64,
-    /// Sum of all that was subtracted from `size_bytes`.
+    /// Stored size of all keys and versions that were removed.
     freed_bytes: u64,
     planted: Planted,
 }
@@ -291,10 +292,12 @@ impl Keyspace {
         self.size_bytes + self.leases.size_bytes() + self.v2.root(View::Head).content_bytes()
     }
 
-    /// Returns the accounted memory of all keys, versions and leases that this keyspace has freed.
+    /// Returns the accounted memory of all keys, versions and leases that this keyspace has freed or replaced.
     #[must_use]
     pub fn freed_bytes(&self) -> u64 {
-        self.freed_bytes + self.tally.leases_ended * leases::LEASE_BYTES
+        self.freed_bytes
+            + self.packing.replaced_bytes
+            + self.tally.leases_ended * leases::LEASE_BYTES
     }
 
     /// Returns a lease, if it exists at the head.
@@ -478,7 +481,7 @@ impl Keyspace {
     fn push_record(&mut self, key: &[u8], record: Record) -> Pushed {
         let (lease, size_bytes) = (record.lease(), version_bytes(&record));
         let mut left = LeaseId(0);
-        self.packing.packed_away_bytes += record.packed_away_bytes();
+        self.packing.add(&record);
         let pushed = self.keys.push(key, |newest| {
             left = lease_of(newest);
             record
@@ -491,9 +494,9 @@ impl Keyspace {
     /// Accounts for a version that is no longer held.
     fn forget(&mut self, key: &[u8], record: &Record, key_gone: bool) {
         let bytes = version_bytes(record) + if key_gone { key_bytes(key) } else { 0 };
-        self.packing.packed_away_bytes -= record.packed_away_bytes();
+        self.packing.remove(record);
         self.size_bytes -= bytes;
-        self.freed_bytes += bytes;
+        self.freed_bytes += bytes - record.packed_away_bytes();
     }
 }
 
@@ -503,6 +506,10 @@ fn key_bytes(key: &[u8]) -> u64 {
 
 fn version_bytes(record: &Record) -> u64 {
     record.value_bytes() as u64 + VERSION_OVERHEAD_BYTES
+}
+
+fn stored_version_bytes(record: &Record) -> u64 {
+    record.stored().len() as u64 + VERSION_OVERHEAD_BYTES
 }
 
 /// Takes the keyspace back to an index, because the log's tail was cut there.

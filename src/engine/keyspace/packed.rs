@@ -27,7 +27,7 @@ const HEAD_BYTES: usize = 12;
 
 /// Stored bytes of a packed value, in memory and in a checkpoint.
 #[derive(Clone, Copy)]
-pub(crate) struct PackedValue<'a> {
+pub(super) struct PackedValue<'a> {
     pub(super) value_bytes: usize,
     checksum: u64,
     frame: &'a [u8],
@@ -35,7 +35,7 @@ pub(crate) struct PackedValue<'a> {
 
 impl<'a> PackedValue<'a> {
     /// Returns `None` if no member packs a value like that.
-    pub(crate) fn parse(stored: &'a [u8]) -> Option<PackedValue<'a>> {
+    pub(super) fn parse(stored: &'a [u8]) -> Option<PackedValue<'a>> {
         let (size, rest) = stored.split_first_chunk()?;
         let (checksum, frame) = rest.split_first_chunk()?;
         let value_bytes = u32::from_le_bytes(*size) as usize;
@@ -46,11 +46,6 @@ impl<'a> PackedValue<'a> {
                 checksum: u64::from_le_bytes(*checksum),
                 frame,
             })
-    }
-
-    /// Returns a value that is packed alone, or `None` on a checksum mismatch.
-    pub(crate) fn expand_alone(self, codec: &Codec) -> Option<Vec<u8>> {
-        codec.expand_checked(self.frame, &[], self.value_bytes, self.checksum)
     }
 }
 

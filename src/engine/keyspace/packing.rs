@@ -1,9 +1,11 @@
-//! Packing of history: which superseded versions are packed, and when.
+//! Packing: which versions are packed, and when.
 //!
-//! A version is tried once its key's next version was logged as a difference, and once after the load of a
-//! checkpoint. That next version must be committed, and the feed must have passed it. So no truncation takes
-//! a base away, and live watches expand nothing. Packing replaces handles and never changes bytes, so it may run between
-//! any two slices of other work. Members may pack differently: nothing that they compare depends on it.
+//! A superseded version is tried once its key's next version was logged as a difference, and once after the load of a
+//! checkpoint. That next version must be *ripe*: committed, and passed by the feed. So no truncation takes a base away,
+//! and live watches expand nothing. Other values are tried when memory gets short (`cold`).
+//!
+//! Packing replaces handles and never changes bytes, so it may run between any two slices of other work. Members may
+//! pack differently: nothing that they compare depends on it.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -11,18 +13,21 @@ use std::ops::ControlFlow;
 
 use super::Keyspace;
 use super::codec::Codec;
+use super::cold::Cold;
 use super::difference::AttemptTable;
-use super::record::{Form, Key, Record};
+use super::packed::Plain;
+use super::record::{Form, Key, Record, packable_bytes};
 use super::revision::Revision;
 use super::span::Span;
 use super::steps::{DIFFERENCE_STEPS, Steps};
 use super::versions::{Versions, VersionsMut};
 use crate::base::limits::{
-    CHAIN_LINKS_MAX, DIFFERENCE_VALUE_BYTES_MIN, PACKED_VALUE_BYTES_MAX, PACKING_BATCH_BYTES,
-    PACKING_BATCH_VERSIONS, PACKING_WAITING_BYTES_MAX,
+    CHAIN_LINKS_MAX, DIFFERENCE_VALUE_BYTES_MIN, PACKING_BATCH_BYTES, PACKING_BATCH_VERSIONS,
+    PACKING_WAITING_BYTES_MAX, SKIPPED_VALUE_BYTES_MAX,
 };
+use crate::base::planted::Defect;
 
-/// Work that is left to packing.
+/// Work that is left to packing, and its accounts.
 #[derive(Debug, Default)]
 pub(super) struct Packing {
     /// Updates whose previous version was not tried yet, oldest first, and the size of those versions.
@@ -30,14 +35,19 @@ pub(super) struct Packing {
     waiting_bytes: u64,
     /// Set from the begin of a batch until no update is ripe.
     has_batch: bool,
-    /// Pass over a loaded state.
+    /// Pass over the history of a loaded state.
     pass: Option<Pass>,
     /// Whether the feature level allows that pass.
-    pub(super) may_pass: bool,
+    may_pass: bool,
+    pub(super) cold: Cold,
     /// First main revision that the feed has yet to read; `None` without watches.
     unfed: Cell<Option<i64>>,
-    /// Sum of [`Record::packed_away_bytes`] over the keyspace.
+    attempts: PackAttempts,
+    /// Sums of [`Record::packed_away_bytes`] and of [`Record::untried_bytes`] over the keyspace.
     pub(super) packed_away_bytes: u64,
+    pub(super) untried_bytes: u64,
+    /// Stored size of all values that packed ones have replaced.
+    pub(super) replaced_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -49,16 +59,33 @@ struct Update {
     size_bytes: u32,
 }
 
+/// Walk in the order of the keys, which tries plain values.
 #[derive(Debug)]
-struct Pass {
+pub(super) struct Pass {
     rest: Span,
-    /// Next version of the first key of `rest`.
+    /// Next version of the key at which `rest` begins.
     next: Revision,
-    attempts: AttemptTable,
+    /// Revision before which every value is tried. Without it, only superseded versions are.
+    pub(super) before: Option<Revision>,
+}
+
+/// Recent attempts for each kind of key. Encrypted values shrink in neither way, and edited random ones in only one.
+#[derive(Debug, Default)]
+pub(super) struct PackAttempts {
+    differences: AttemptTable,
+    alone: AttemptTable,
+}
+
+impl Pass {
+    pub(super) fn new(first_key: &[u8], before: Option<Revision>) -> Pass {
+        let (mut rest, next) = (Span::ALL, Revision::default());
+        rest.resume_at(first_key);
+        Pass { rest, next, before }
+    }
 }
 
 impl Packing {
-    /// Notes that a difference has made the version at `revision` of `previous`.
+    /// Notes that the version at `revision` is likely an edit of `previous`.
     pub(super) fn note_update(
         &mut self,
         key: Key,
@@ -85,13 +112,91 @@ impl Packing {
         }
     }
 
-    /// Plans a pass over all versions.
+    /// Plans a pass over all superseded versions.
     pub(super) fn plan_pass(&mut self) {
-        self.pass = Some(Pass {
-            rest: Span::ALL,
-            next: Revision::default(),
-            attempts: AttemptTable::default(),
+        self.pass = Some(Pass::new(&[], None));
+    }
+
+    /// Accounts for a version that the keyspace gets.
+    #[inline]
+    pub(super) fn add(&mut self, record: &Record) {
+        self.packed_away_bytes += record.packed_away_bytes();
+        self.untried_bytes += record.untried_bytes();
+    }
+
+    /// Accounts for a version that the keyspace loses.
+    #[inline]
+    pub(super) fn remove(&mut self, record: &Record) {
+        self.packed_away_bytes -= record.packed_away_bytes();
+        self.untried_bytes -= record.untried_bytes();
+    }
+
+    /// Packs the version at `revision` if that is still held and shrinks enough, and marks it otherwise. Versions up to
+    /// the main revision `ripe` may become its base. Returns whether it was packed.
+    pub(super) fn pack_version(
+        &mut self,
+        (key, versions): (&Key, &mut VersionsMut<'_>),
+        (revision, ripe): (Revision, i64),
+        codec: &Codec,
+        steps: &mut Steps,
+    ) -> bool {
+        let held = versions.held();
+        let Some(record) = held.written_at(revision).filter(|record| {
+            record.form() != Form::Difference && packable_bytes(record.value_bytes()) > 0
+        }) else {
+            return false;
+        };
+        let (key, attempts) = (key.bytes(), &mut self.attempts);
+        let mut packed = base_of(held, record, ripe).and_then(|base| {
+            let plain = |record| held.plain(record, codec);
+            attempts.differences.of(key).attempt(|| {
+                steps.take_many(record.expand_steps() + base.expand_steps());
+                steps.take_many(DIFFERENCE_STEPS + 2 * Steps::of_bytes(record.value_bytes()));
+                let size_bytes_max = record.stored().len().min(record.value_bytes() / 2);
+                plain(record).pack(Some(&plain(base)), size_bytes_max, codec)
+            })
         });
+        if packed.is_none() && record.untried_bytes() > 0 {
+            packed = attempts.pack_alone(key, &held.plain(record, codec), codec, steps);
+            let saved_bytes = packed.as_ref().map_or(0, Record::packed_away_bytes);
+            self.cold.note_attempt(record.untried_bytes(), saved_bytes);
+        }
+        let is_packed = packed.is_some();
+        let mut rest = versions.since_mut(Some(revision));
+        let record = rest.next().expect("it was just found");
+        self.remove(record);
+        if let Some(packed) = packed {
+            self.replaced_bytes += record.stored().len() as u64;
+            *record = packed;
+        } else if record.untried_bytes() > 0 {
+            record.mark_tried();
+        }
+        self.add(record);
+        is_packed
+    }
+}
+
+impl PackAttempts {
+    /// Returns a version compressed alone, if that saves a quarter.
+    pub(super) fn pack_alone(
+        &mut self,
+        key: &[u8],
+        plain: &Plain<'_>,
+        codec: &Codec,
+        steps: &mut Steps,
+    ) -> Option<Record> {
+        let size = plain.value_bytes();
+        let mut pack = || {
+            let packed = plain.pack(None, size - size / 4, codec);
+            // zstd gives up early on random bytes.
+            let passes = if packed.is_some() { 4 } else { 1 };
+            steps.take_many(DIFFERENCE_STEPS + passes * Steps::of_bytes(size));
+            packed
+        };
+        match size <= SKIPPED_VALUE_BYTES_MAX {
+            true => self.alone.of(key).attempt(pack),
+            false => pack(),
+        }
     }
 }
 
@@ -122,7 +227,9 @@ impl Keyspace {
                 || packing.updates.len() >= PACKING_BATCH_VERSIONS
                 || packing.waiting_bytes >= PACKING_BATCH_BYTES
         };
-        self.has_ripe_update() && is_due() || packing.pass.is_some() && packing.may_pass
+        self.has_ripe_update() && is_due()
+            || packing.pass.is_some() && packing.may_pass
+            || self.has_cold_work()
     }
 
     /// Returns whether writes are outrunning the packing.
@@ -130,23 +237,28 @@ impl Keyspace {
     #[must_use]
     pub fn packing_lags(&self) -> bool {
         self.packing.waiting_bytes > PACKING_WAITING_BYTES_MAX && self.has_ripe_update()
+            || self.cold_work_lags()
     }
 
     /// Packs for the rest of the slice.
     pub fn pack(&mut self, steps: &mut Steps) {
         while self.has_ripe_update() && steps.take() {
+            let ripe = self.ripe_revision();
             let packing = &mut self.packing;
             let update = packing.updates.pop_front().expect("it is ripe");
             packing.waiting_bytes -= u64::from(update.size_bytes);
             self.keys.update(update.key.bytes(), |versions| {
-                let saved = pack_version(versions, update.previous, &self.codec, steps);
-                packing.packed_away_bytes += saved;
-                self.tally.packed += u64::from(saved > 0);
+                let (place, at) = ((&update.key, versions), (update.previous, ripe));
+                self.tally.packed += u64::from(packing.pack_version(place, at, &self.codec, steps));
             });
         }
         self.packing.has_batch = self.has_ripe_update();
-        if self.packing.may_pass && !steps.spent() {
-            self.continue_pass(steps);
+        self.pack_cold(steps);
+        if self.packing.may_pass
+            && !steps.spent()
+            && let Some(pass) = self.packing.pass.take()
+        {
+            self.packing.pass = self.continue_pass(pass, steps);
         }
     }
 
@@ -179,48 +291,58 @@ impl Keyspace {
         first.is_some_and(|update| update.revision.main <= self.ripe_revision())
     }
 
-    /// Returns the last main revision whose versions may become bases.
-    fn ripe_revision(&self) -> i64 {
+    /// Returns the last main revision whose versions may be packed, or become bases.
+    pub(super) fn ripe_revision(&self) -> i64 {
+        if self.planted.has(Defect::PackedAgainstUncommitted) {
+            return self.head_revision();
+        }
         let fed = self.packing.unfed.get().map_or(i64::MAX, |main| main - 1);
         fed.min(self.committed_revision())
     }
 
-    fn continue_pass(&mut self, steps: &mut Steps) {
-        let Some(mut pass) = self.packing.pass.take() else {
-            return;
-        };
-        let (ripe, mut stopped) = (self.ripe_revision(), None);
+    /// Works on a pass for the rest of the slice. Returns it unless it is complete.
+    pub(super) fn continue_pass(&mut self, mut pass: Pass, steps: &mut Steps) -> Option<Pass> {
+        let (ripe, has_snapshots) = (self.ripe_revision(), !self.snapshots.is_empty());
+        let mut stopped = None;
         self.keys.scan_mut(&pass.rest, |key, versions| {
-            // If the key in which the last slice ended is gone, versions of the next key are skipped. That costs only memory.
-            let mut from = std::mem::take(&mut pass.next);
-            loop {
+            versions.held().prefetch_batch();
+            let first = std::mem::take(&mut pass.next);
+            let is_resumed = first > Revision::default() && key.bytes() == pass.rest.floor();
+            let mut next = Some(if is_resumed {
+                first
+            } else {
+                Revision::default()
+            });
+            while let Some(from) = next {
                 if !steps.take() {
                     stopped = Some((key.clone(), from));
                     return ControlFlow::Break(());
                 }
                 let mut rest = versions.held().since(from);
-                let (Some(record), Some(next)) = (rest.next(), rest.next()) else {
-                    return ControlFlow::Continue(());
+                let is_early =
+                    |record: &&Record| pass.before.is_none_or(|end| record.revision() < end);
+                let Some(record) = rest.next().filter(is_early) else {
+                    break;
                 };
-                let (revision, is_wanted) =
-                    (record.revision(), may_pack(record) && next.main() <= ripe);
-                from = next.revision();
+                next = rest.next().map(Record::revision);
                 drop(rest);
-                if is_wanted
-                    && let attempts = pass.attempts.of(key.bytes())
-                    && !attempts.skips_next()
-                {
-                    let saved = pack_version(versions, revision, &self.codec, steps);
-                    attempts.note(saved > 0);
-                    self.packing.packed_away_bytes += saved;
+                let is_wanted = match pass.before {
+                    Some(_) => self.packing.cold.wants(record, has_snapshots),
+                    None => record.untried_bytes() > 0 && next.is_some_and(|at| at.main <= ripe),
+                };
+                if is_wanted {
+                    let at = (record.revision(), ripe);
+                    let is_packed =
+                        self.packing
+                            .pack_version((key, versions), at, &self.codec, steps);
+                    self.tally.packed += u64::from(is_packed);
                 }
             }
+            ControlFlow::Continue(())
         });
-        if let Some((key, from)) = stopped {
-            pass.rest.resume_at(key.bytes());
-            pass.next = from;
-            self.packing.pass = Some(pass);
-        }
+        let (key, next) = stopped?;
+        pass.rest.resume_at(key.bytes());
+        Some(Pass { next, ..pass })
     }
 }
 
@@ -229,49 +351,12 @@ pub(super) fn may_refer_to(record: &Record, next: &Record) -> bool {
     next.version() == record.version() + 1 && record.version() % (CHAIN_LINKS_MAX as i64 + 1) != 0
 }
 
-fn may_pack(record: &Record) -> bool {
-    record.form() == Form::Plain
-        && (DIFFERENCE_VALUE_BYTES_MIN..=PACKED_VALUE_BYTES_MAX).contains(&record.value_bytes())
-}
-
-/// Packs the version at `revision`, if that is still held and shrinks enough. Its next version must be ripe. Returns the
-/// bytes saved.
-fn pack_version(
-    versions: &mut VersionsMut<'_>,
-    revision: Revision,
-    codec: &Codec,
-    steps: &mut Steps,
-) -> u64 {
-    let Some(packed) = packed_version(versions.held(), revision, codec, steps) else {
-        return 0;
-    };
-    let saved_bytes = packed.packed_away_bytes();
-    let mut held = versions.since_mut(Some(revision));
-    *held.next().expect("it was just found") = packed;
-    saved_bytes
-}
-
-fn packed_version(
-    versions: Versions<'_>,
-    revision: Revision,
-    codec: &Codec,
-    steps: &mut Steps,
-) -> Option<Record> {
-    let record = versions
-        .written_at(revision)
-        .filter(|record| may_pack(record))?;
-    let (plain, size) = (versions.plain(record, codec), record.value_bytes());
-    let next = versions.after(record).next()?;
-    steps.take_many(DIFFERENCE_STEPS + 2 * Steps::of_bytes(size));
+/// Returns the version against which `record` may be packed.
+fn base_of<'a>(versions: Versions<'a>, record: &Record, ripe: i64) -> Option<&'a Record> {
+    let (next, size) = (versions.after(record).next()?, record.value_bytes());
     // Only a base with a checksum can be trusted. A read of a small value must not expand much larger ones.
-    if may_refer_to(record, next)
-        && (DIFFERENCE_VALUE_BYTES_MIN..=size + size / 4).contains(&next.value_bytes())
-    {
-        steps.take_many(next.expand_steps());
-        if let Some(packed) = plain.pack(Some(&versions.plain(next, codec)), size / 2, codec) {
-            return Some(packed);
-        }
-    }
-    steps.take_many(2 * Steps::of_bytes(size));
-    plain.pack(None, size - size / 4, codec)
+    let suits = (DIFFERENCE_VALUE_BYTES_MIN..=size + size / 4).contains(&next.value_bytes());
+    // During a load, the end of a chain may be still to come.
+    let is_readable = versions.newest().form() != Form::Difference;
+    (next.main() <= ripe && may_refer_to(record, next) && suits && is_readable).then_some(next)
 }

@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::revision::Revision;
 use crate::base::LeaseId;
-use crate::base::limits::DIFFERENCE_VALUE_BYTES_MIN;
+use crate::base::limits::{DIFFERENCE_VALUE_BYTES_MIN, PACKED_VALUE_BYTES_MAX};
 
 /// A key, stored once.
 #[derive(Clone)]
@@ -109,6 +109,8 @@ pub(super) const SUB_BITS: u32 = 22;
 const MAIN_BITS: u32 = u64::BITS - SUB_BITS - SHAPE_BITS;
 
 const VERSION_BITS: u32 = 30;
+/// Stands in the place of the form of a plain value that packing has tried in vain. Checkpoints do not have it.
+const FORM_TRIED: u64 = 3;
 
 const LEASED_PREFIX_BYTES: usize = 8;
 /// Main, create, version, lease and sub.
@@ -411,10 +413,31 @@ impl Record {
     #[inline]
     pub(super) fn form(&self) -> Form {
         match self.words().life as u32 >> VERSION_BITS {
-            0 => Form::Plain,
             1 => Form::Alone,
-            _ => Form::Difference,
+            2 => Form::Difference,
+            _ => Form::Plain,
         }
+    }
+
+    /// Returns the size of a plain value that packing has yet to try, or zero.
+    #[inline]
+    pub(super) fn untried_bytes(&self) -> u64 {
+        match self.words().life as u32 >> VERSION_BITS {
+            0 => packable_bytes(self.stored().len()),
+            _ => 0,
+        }
+    }
+
+    /// Marks a plain value as tried.
+    pub(super) fn mark_tried(&mut self) {
+        assert_eq!(self.form(), Form::Plain);
+        if self.is_shared() {
+            *self = self.duplicate();
+        }
+        self.0.with_arc_mut(|record| {
+            let record = Arc::get_mut(record).expect("no other handle exists");
+            record.header_mut().life |= FORM_TRIED << VERSION_BITS;
+        });
     }
 
     /// Returns the value in its [`Form`]. Readers of the value go through [`Plain`](super::packed::Plain).
@@ -466,6 +489,15 @@ impl Record {
             version: self.version(),
             lease: self.lease().0,
         }
+    }
+}
+
+/// Returns the size of a value, or zero if values of that size stay plain.
+#[inline]
+pub(super) fn packable_bytes(size_bytes: usize) -> u64 {
+    match size_bytes {
+        DIFFERENCE_VALUE_BYTES_MIN..=PACKED_VALUE_BYTES_MAX => size_bytes as u64,
+        _ => 0,
     }
 }
 

@@ -13,7 +13,7 @@ use super::packed::{Bases, HeldVersion};
 use super::record::{Key, Record};
 use super::steps::{SWEEP_STEPS, Steps};
 use super::versions::Versions;
-use super::{Keyspace, version_bytes};
+use super::{Keyspace, stored_version_bytes};
 use crate::base::limits::SNAPSHOT_WRITE_WAIT_MAX;
 
 /// Main revisions whose retained versions share a list, and are released together.
@@ -105,7 +105,7 @@ impl SnapshotHandle {
 
 impl HeldVersion {
     fn size_bytes(&self) -> u64 {
-        version_bytes(&self.record) + self.key.bytes().len() as u64
+        stored_version_bytes(&self.record) + self.key.bytes().len() as u64
     }
 }
 

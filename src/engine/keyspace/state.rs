@@ -17,18 +17,19 @@ use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
 
+use super::cold::MemoryUse;
 use super::compact::{Pin, Reclaim};
 use super::digest::Digest;
 use super::leases::{StoredLease, WalkOwner};
 use super::packed::PackedValue;
 use super::packing::may_refer_to;
-use super::record::{Form, Key, Record};
+use super::record::{Form, Key, Record, packable_bytes};
 use super::revision::{FIRST_MAIN, FLOOR_NONE, Revision};
 use super::span::Span;
 use super::steps::Steps;
 use super::versions::Versions;
 use super::{Keyspace, Mark, v2};
-use crate::base::limits::DIFFERENCE_VALUE_BYTES_MIN;
+use crate::base::limits::{DIFFERENCE_VALUE_BYTES_MIN, SLICE_STEPS_MAX};
 use crate::base::{Index, LeaseId};
 
 /// To show a version in key order, beside what [`Steps::of_bytes`] says of its value.
@@ -90,6 +91,12 @@ impl<'a> StateVersion<'a> {
             lease: LeaseId(0),
             value: &[],
         }
+    }
+
+    #[inline]
+    pub(super) fn to_record(self, form: Form) -> Record {
+        let numbers = (self.create, self.version);
+        Record::restored(self.revision, numbers, self.lease, (form, self.value))
     }
 
     #[inline]
@@ -408,6 +415,8 @@ pub struct StateBuilder {
     open_chains: u64,
     /// Whether an update has a large plain value. Then its key may have history to pack.
     has_plain_updates: bool,
+    /// Whether each push packs what it makes ripe.
+    packs_at_once: bool,
 }
 
 impl StateBuilder {
@@ -431,11 +440,35 @@ impl StateBuilder {
             base_key: None,
             open_chains: 0,
             has_plain_updates: false,
+            packs_at_once: false,
             last: Revision {
                 main: first_change(floor) - 1,
                 sub: 0,
             },
         })
+    }
+
+    /// Makes each push pack the history, and all other values but the newest `plain_bytes_max`. The result depends only on
+    /// the versions. Not sliced.
+    #[must_use]
+    pub fn packing_above(mut self, plain_bytes_max: u64) -> StateBuilder {
+        self.keyspace.limit_plain(plain_bytes_max);
+        self.packs_at_once = true;
+        self
+    }
+
+    /// See [`Keyspace::note_memory`].
+    pub fn note_memory(&mut self, memory: MemoryUse) {
+        self.keyspace.note_memory(memory);
+    }
+
+    /// Packs for the rest of the slice, as far as the memory needs it. Returns whether more is left.
+    #[inline]
+    pub fn pack(&mut self, steps: &mut Steps) -> bool {
+        if self.keyspace.has_packing() {
+            self.keyspace.pack(steps);
+        }
+        self.keyspace.has_packing()
     }
 
     /// Takes the next lease. All of them come before the versions.
@@ -483,11 +516,21 @@ impl StateBuilder {
         version: &StateVersion<'_>,
         form: Form,
     ) -> Result<(), StateError> {
-        let found = version.revision;
-        check_version(version)?;
         if form != Form::Plain && PackedValue::parse(version.value).is_none() {
+            let found = version.revision;
             return Err(StateError::Packed { found });
         }
+        self.push_record(version, version.to_record(form))
+    }
+
+    /// Takes the record of `version`, whose value is the stored one.
+    pub(super) fn push_record(
+        &mut self,
+        version: &StateVersion<'_>,
+        record: Record,
+    ) -> Result<(), StateError> {
+        let (found, form) = (version.revision, record.form());
+        check_version(version)?;
         let in_base = found.main < first_change(self.mark.floor);
         if in_base {
             let begun = self.keyspace.history.newest().is_some();
@@ -509,12 +552,6 @@ impl StateBuilder {
                 return Err(StateError::Order { found, after });
             }
         }
-        let record = Record::restored(
-            found,
-            (version.create, version.version),
-            version.lease,
-            (form, version.value),
-        );
         if self.open_chains > 0
             && let Some(before) = self.keyspace.keys.find(version.key).map(Versions::newest)
             && before.form() == Form::Difference
@@ -528,13 +565,31 @@ impl StateBuilder {
         self.has_plain_updates |= form == Form::Plain
             && version.version > 1
             && version.value.len() >= DIFFERENCE_VALUE_BYTES_MIN;
-        let pushed = self.keyspace.push_record(version.key, record);
+        let keyspace = &mut self.keyspace;
+        let is_update =
+            self.packs_at_once && !in_base && version.version > 1 && record.untried_bytes() > 0;
+        let previous = is_update.then(|| keyspace.keys.find(version.key)).flatten();
+        let previous = previous.map(|held| (held.newest().revision(), held.newest().value_bytes()));
+        let pushed = keyspace.push_record(version.key, record);
+        if let Some(previous) = previous.filter(|(_, size)| packable_bytes(*size) > 0) {
+            keyspace
+                .packing
+                .note_update(pushed.key.clone(), found, previous);
+        }
+        let main = found.main.max(first_change(self.mark.floor));
+        // Packing takes the revisions that are whole.
+        keyspace.committed.main = main - 1;
         if in_base {
+            keyspace
+                .packing
+                .cold
+                .note_base(version.key, Revision { main, sub: 0 });
             self.base_key = Some(pushed.key);
         } else {
-            self.keyspace.history.push(found, pushed.key, pushed.kind);
+            keyspace.history.push(found, pushed.key, pushed.kind);
             self.last = found;
         }
+        while self.packs_at_once && self.pack(&mut Steps::new(SLICE_STEPS_MAX)) {}
         Ok(())
     }
 
@@ -566,6 +621,7 @@ impl StateBuilder {
         if self.has_plain_updates {
             keyspace.packing.plan_pass();
         }
+        keyspace.packing.cold.rewind();
         keyspace.marks.clear();
         keyspace.marks.push_back(mark);
         keyspace.committed = mark;

@@ -9,7 +9,7 @@ use super::prefetch::PREFETCH_KEYS_MAX;
 use super::record::{Key, Record};
 use super::span::Span;
 use super::steps::{RECLAIM_STEPS, SWEEP_STEPS, Steps};
-use super::{Keyspace, version_bytes};
+use super::{Keyspace, stored_version_bytes, version_bytes};
 
 /// A sweep in progress.
 #[derive(Debug)]
@@ -30,7 +30,6 @@ impl Sweep {
     pub(super) fn run(&mut self, keyspace: &mut Keyspace, steps: &mut Steps) -> bool {
         let is_below = |record: &Record| record.main() < self.below;
         let (mut stopped, mut deleted) = (None, Vec::<Key>::new());
-        let size_before = keyspace.size_bytes;
         keyspace.keys.scan_mut(&self.rest, |key, versions| {
             versions.held().prefetch_batch();
             for count in 0_usize.. {
@@ -61,13 +60,13 @@ impl Sweep {
                         .retain(key, &record, Some(versions.held()));
                 }
                 keyspace.size_bytes -= version_bytes(&record);
-                keyspace.packing.packed_away_bytes -= record.packed_away_bytes();
+                keyspace.freed_bytes += stored_version_bytes(&record);
+                keyspace.packing.remove(&record);
                 keyspace.tally.reclaimed += 1;
                 keyspace.tally.swept += 1;
             }
             ControlFlow::Continue(())
         });
-        keyspace.freed_bytes += size_before - keyspace.size_bytes;
         // A scan cannot remove keys.
         for key in deleted {
             keyspace.drop_oldest(&key, |_, _| true);

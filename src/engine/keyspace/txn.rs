@@ -511,6 +511,11 @@ impl PlanJob {
     fn kept(&mut self, keyspace: &Keyspace, key: &[u8], steps: &mut Steps) -> Option<Kept> {
         let earlier = self.earlier.of(&self.effects, steps);
         let Some(put) = earlier.put_of(key) else {
+            let held = keyspace
+                .keys
+                .find(key)
+                .and_then(|versions| versions.live_at(self.revision));
+            steps.take_many(held.map_or(0, |record| record.expand_steps()));
             let kept = keyspace.kept_at(key, self.revision);
             return kept.filter(|_| !earlier.is_deleted(key));
         };

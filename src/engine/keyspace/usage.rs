@@ -63,6 +63,8 @@ pub struct Sizes {
     pub history_versions: u64,
     /// Size of their values, and of the keys that are deleted.
     pub history_bytes: u64,
+    /// Sum of `bytes` and `history_bytes`, with packed values at their stored size.
+    pub stored_bytes: u64,
 }
 
 impl AddAssign for Sizes {
@@ -71,6 +73,7 @@ impl AddAssign for Sizes {
         self.bytes += more.bytes;
         self.history_versions += more.history_versions;
         self.history_bytes += more.history_bytes;
+        self.stored_bytes += more.stored_bytes;
     }
 }
 
@@ -149,7 +152,9 @@ impl UsageScan {
                 }
                 sizes.history_versions += 1;
                 sizes.history_bytes += record.value_bytes() as u64;
+                sizes.stored_bytes += record.stored().len() as u64;
             }
+            sizes.stored_bytes += (key.len() + last.stored().len()) as u64;
             let size = (key.len() + last.value_bytes()) as u64;
             if last.is_live() {
                 sizes.keys += 1;

@@ -92,6 +92,8 @@ pub struct Settings {
     pub quota_bytes: Option<u64>,
     /// Memory the process may use, in bytes; above it writes that grow the keyspace are refused.
     pub memory_budget_bytes: u64,
+    /// See [`Keyspace::limit_plain`](crate::keyspace::Keyspace::limit_plain). A server packs by its budget alone.
+    pub plain_bytes_max: u64,
     /// `--max-write-keys`.
     pub write_keys_max: usize,
     /// This member's data directory.
@@ -415,9 +417,7 @@ impl Shard {
     #[cold]
     fn tick(&mut self, memory_used_bytes: u64, now: Instant, effects: &mut Effects) {
         self.memory_measured(memory_used_bytes, now);
-        if self.state.may_pack() {
-            self.state.keyspace.allow_packing();
-        }
+        self.plan_packing();
         self.storage.checkpoints.tick(now);
         self.requests.forwards.tick();
         self.delays.tick(&self.raft, now);

@@ -110,6 +110,7 @@ impl LargestRows {
             bytes: sizes.bytes,
             history_versions: sizes.history_versions,
             history_bytes: sizes.history_bytes,
+            stored_bytes: sizes.stored_bytes,
         };
         let rows = self.rows.into_iter();
         response.prefixes = rows.map(|(key, sizes)| message(key.1, sizes)).collect();

@@ -19,7 +19,7 @@ pub fn check<R: ReadAt + ?Sized>(file: &File<'_, R>) -> Result<AuthTable, Import
     // Below the floor, an import keeps only the last version of a key.
     let mut too_large = BTreeMap::new();
     versions(file, floor, &mut |key, record| {
-        match check_size(record.key, record.value, key.revision) {
+        match check_size(record.key, record.value.len(), key.revision) {
             size if key.revision.main >= floor => return size,
             Err(error) => too_large.insert(record.key.to_vec(), error),
             Ok(()) => too_large.remove(record.key),

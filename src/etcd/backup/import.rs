@@ -2,17 +2,18 @@
 //!
 //! The file is read twice: first everything in it is checked, then the state is built. What a compaction would remove is
 //! left out. etcd may have removed the deletions at the compacted revision itself, which the keyspace must have. So each
-//! of them is replaced by a placeholder.
+//! of them is replaced by a placeholder. Values are packed as they are read, in the same way on every host.
 
 use indexmap::IndexMap;
 use kontiki_engine::base::limits::{
-    ENTRY_SIZE_BYTES_MAX, IMPORTED_VALUE_BYTES_MAX, RESTORED_DELETIONS_MAX,
+    ENTRY_SIZE_BYTES_MAX, IMPORTED_VALUE_BYTES_MAX, OFFLINE_PLAIN_BYTES_MAX, RESTORED_DELETIONS_MAX,
 };
 use kontiki_engine::base::{Index, LeaseId};
 use kontiki_engine::keyspace::Keyspace;
 use kontiki_engine::keyspace::auth::AuthTable;
 use kontiki_engine::keyspace::digest::Digest;
 use kontiki_engine::keyspace::leases::StoredLease;
+use kontiki_engine::keyspace::live::{LiveValues, LiveVersion};
 use kontiki_engine::keyspace::markers::PLACEHOLDER_KEY;
 use kontiki_engine::keyspace::revision::{FIRST_MAIN, FLOOR_NONE, Revision};
 use kontiki_engine::keyspace::state::{StateBuilder, StateError, StateMark, StateVersion};
@@ -24,8 +25,6 @@ use super::records::{Record, RecordKey, parse_lease};
 
 /// Part of a key that an error shows.
 const KEY_SHOWN_BYTES_MAX: usize = 256;
-/// Bytes that the keyspace allocates together with a value that has no lease.
-const VALUE_HEADER_BYTES: usize = 32;
 /// The array of sorted versions shrinks in this many steps, so that the keyspace can reuse its memory.
 const SHRINK_STEPS: usize = 16;
 
@@ -193,41 +192,19 @@ pub(crate) fn damaged(bucket: &'static str, key: &[u8]) -> ImportError {
 }
 
 /// Rejects a version that a checkpoint cannot hold, or whose key no request could name.
-pub(super) fn check_size(key: &[u8], value: &[u8], revision: Revision) -> Result<(), ImportError> {
-    if key.len() as u64 <= ENTRY_SIZE_BYTES_MAX && value.len() as u64 <= IMPORTED_VALUE_BYTES_MAX {
+pub(super) fn check_size(
+    key: &[u8],
+    value_bytes: usize,
+    revision: Revision,
+) -> Result<(), ImportError> {
+    if key.len() as u64 <= ENTRY_SIZE_BYTES_MAX && value_bytes as u64 <= IMPORTED_VALUE_BYTES_MAX {
         return Ok(());
     }
     Err(ImportError::TooLarge {
         key: key[..key.len().min(KEY_SHOWN_BYTES_MAX)].to_vec(),
         revision: revision.main,
-        size_bytes: key.len() + value.len(),
+        size_bytes: key.len() + value_bytes,
     })
-}
-
-/// Version from before the floor, while it waits for its turn in the order of the keys.
-struct BaseVersion {
-    revision: Revision,
-    create: i64,
-    version: i64,
-    lease: LeaseId,
-    /// Allocated with the size that it will have in the keyspace, which can then reuse each freed value at once. With
-    /// another size, the scattered pages of the values would stay resident beside the whole keyspace.
-    value: Vec<u8>,
-}
-
-impl BaseVersion {
-    fn new(revision: Revision, record: &Record<'_>) -> BaseVersion {
-        let lease_bytes = usize::from(record.lease != LeaseId(0)) * size_of::<LeaseId>();
-        let mut value = Vec::with_capacity(VALUE_HEADER_BYTES + lease_bytes + record.value.len());
-        value.extend_from_slice(record.value);
-        BaseVersion {
-            revision,
-            create: record.create,
-            version: record.version,
-            lease: record.lease,
-            value,
-        }
-    }
 }
 
 /// State being built: first what was live before the floor, in the order of the keys, then the history.
@@ -235,7 +212,8 @@ struct Builder {
     mark: StateMark,
     state: StateBuilder,
     /// None once the history has begun. Sorted once, because a tree would miss the cache at each level for each key.
-    base: Option<IndexMap<Box<[u8]>, BaseVersion>>,
+    base: Option<IndexMap<Box<[u8]>, LiveVersion>>,
+    values: LiveValues,
     /// Changes of the floor's revision that the state has.
     at_floor: u32,
 }
@@ -245,7 +223,8 @@ impl Builder {
     fn new(mark: StateMark, base_count: usize) -> Result<Builder, StateError> {
         Ok(Builder {
             mark,
-            state: StateBuilder::new(mark)?,
+            state: StateBuilder::new(mark)?.packing_above(OFFLINE_PLAIN_BYTES_MAX),
+            values: LiveValues::default(),
             base: Some(IndexMap::with_capacity(base_count)),
             at_floor: 0,
         })
@@ -263,31 +242,19 @@ impl Builder {
             if is_tombstone {
                 base.swap_remove(record.key);
             } else {
-                base.insert(record.key.into(), BaseVersion::new(revision, record));
+                base.insert(record.key.into(), self.values.keep(&record.to_version(key)));
             }
             return Ok(());
         }
         self.begin_history()?;
-        check_size(record.key, record.value, revision)?;
+        check_size(record.key, record.value.len(), revision)?;
         if revision.main == self.mark.floor {
             self.fill_floor(revision.sub)?;
             self.at_floor = revision.sub.saturating_add(1);
         } else {
             self.fill_floor(1)?;
         }
-        let version = if is_tombstone {
-            StateVersion::tombstone(record.key, revision)
-        } else {
-            StateVersion {
-                key: record.key,
-                revision,
-                create: record.create,
-                version: record.version,
-                lease: record.lease,
-                value: record.value,
-            }
-        };
-        Ok(self.state.push(&version)?)
+        Ok(self.state.push(&record.to_version(key))?)
     }
 
     fn push_bump_marker(&mut self) -> Result<(), ImportError> {
@@ -307,15 +274,9 @@ impl Builder {
             if sorted.len() % step == 0 {
                 sorted.shrink_to_fit();
             }
-            check_size(&key, &live.value, live.revision)?;
-            self.state.push(&StateVersion {
-                key: &key,
-                revision: live.revision,
-                create: live.create,
-                version: live.version,
-                lease: live.lease,
-                value: &live.value,
-            })?;
+            let (version, value_bytes) = live.without_value(&key);
+            check_size(&key, value_bytes, version.revision)?;
+            self.state.push_live(&key, &live)?;
         }
         Ok(())
     }

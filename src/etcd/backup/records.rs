@@ -115,6 +115,22 @@ impl<'a> Record<'a> {
         }
     }
 
+    /// Returns the version that this record is under `key`.
+    #[must_use]
+    pub fn to_version(&self, key: RecordKey) -> StateVersion<'a> {
+        if key.is_tombstone {
+            return StateVersion::tombstone(self.key, key.revision);
+        }
+        StateVersion {
+            key: self.key,
+            revision: key.revision,
+            create: self.create,
+            version: self.version,
+            lease: self.lease,
+            value: self.value,
+        }
+    }
+
     /// Returns the fields that a keyspace has for the bump marker at a revision.
     pub(super) fn bump_marker(revision: Revision) -> Record<'static> {
         let marker = StateVersion::bump_marker(revision);

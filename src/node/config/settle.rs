@@ -39,8 +39,6 @@ const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
 const WATCH_NOTIFY_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Shortest history that automatic compaction keeps.
 const AUTO_COMPACTION_MIN: Duration = Duration::from_secs(1);
-/// Above this a quota is worth a warning.
-const QUOTA_BYTES_RECOMMENDED_MAX: u64 = 8 * 1_024 * MIB;
 /// Above this a request size is worth a warning.
 const REQUEST_SIZE_BYTES_RECOMMENDED_MAX: u64 = 10 * MIB;
 
@@ -416,13 +414,6 @@ impl Checker<'_> {
             0 => u64::try_from(QUOTA_BYTES_DEFAULT).ok(),
             given => u64::try_from(given).ok(),
         };
-        if quota_bytes.is_some_and(|bytes| bytes > QUOTA_BYTES_RECOMMENDED_MAX) {
-            let quota = settings.int("quota-backend-bytes").to_string();
-            self.report.notices.push(Notice::warning(
-                "--quota-backend-bytes is above the recommended maximum",
-                &[("quota-size-bytes", &quota), ("recommended", "8 GiB")],
-            ));
-        }
         let request_size_bytes_max = settings.uint("max-request-bytes");
         if request_size_bytes_max == 0 {
             let bounds = format!("1 to {ENTRY_SIZE_BYTES_MAX} (the largest entry of the log)");

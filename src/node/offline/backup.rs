@@ -58,7 +58,7 @@ impl Manifest {
 /// Writes a durable snapshot. Returns its digest in hexadecimal.
 fn save(keyspace: &mut Keyspace, surroundings: Surroundings, path: &Path) -> io::Result<String> {
     let (mut file, mut digest) = (private::create_new(path)?, FileDigest::default());
-    let sort_bytes_max = BACKUP_SORT_BYTES_MIN.max(keyspace.size_bytes() / SORT_DIVISOR);
+    let sort_bytes_max = BACKUP_SORT_BYTES_MIN.max(keyspace.stored_bytes() / SORT_DIVISOR);
     Exporter::write_all(keyspace, surroundings, sort_bytes_max, &mut |chunk| {
         digest.update(chunk);
         file.write_all(chunk)

@@ -37,6 +37,8 @@ pub struct LastEntry {
     /// Highest revision that the member knows to be committed.
     pub committed_revision: i64,
     pub keyspace_bytes: u64,
+    /// Size with packed values as they are stored. Releases before 0.5.0 lack it, and pack nothing.
+    pub stored_bytes: Option<u64>,
 }
 
 /// Reads and checks everything in the directories of `config`, and changes nothing.
@@ -96,15 +98,17 @@ fn inspect_shard(member: &Member, text: &mut String) -> Result<ShardReport, Offl
             );
             return Ok(shard);
         }
+        let stored_bytes = state.keyspace_mut().stored_bytes();
         let last = shard.last_entry.insert(LastEntry {
             term: state.position().term.0,
             revision: state.committed_revision(),
             committed_revision: committed,
             keyspace_bytes: state.keyspace_mut().size_bytes(),
+            stored_bytes: Some(stored_bytes),
         });
         let _ = writeln!(
             text,
-            "last entry  term {}, revision {}, at least {committed} committed, keyspace of {} bytes\nnothing is lost",
+            "last entry  term {}, revision {}, at least {committed} committed, keyspace of {} bytes, stored in {stored_bytes}\nnothing is lost",
             last.term, last.revision, last.keyspace_bytes
         );
     }

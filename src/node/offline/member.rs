@@ -4,6 +4,7 @@ use std::io;
 use std::path::PathBuf;
 use std::rc::Rc;
 
+use kontiki_client::clock::Clock;
 use kontiki_datadir::checkpoint::{Unusable, load_newest};
 use kontiki_datadir::directory::{DataDirectory, DirectoryError, check_readable, exists};
 use kontiki_datadir::held::HeldFile;
@@ -12,17 +13,18 @@ use kontiki_datadir::known::{self, KnownError};
 use kontiki_datadir::partial::PartialCopy;
 use kontiki_datadir::restored;
 use kontiki_datadir::survey::{SurveyError, log_files, read_segments};
-use kontiki_engine::base::limits::{SEGMENT_SIZE_BYTES, SLICE_STEPS_MAX};
+use kontiki_engine::base::limits::SEGMENT_SIZE_BYTES;
 use kontiki_engine::base::{HardState, Index, ShardId};
 use kontiki_engine::keyspace::state::StateMark;
-use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::raft::{Membership, Position};
 use kontiki_engine::shard::event::{KnownMembers, UnknownRow};
 use kontiki_engine::shard::held::Held;
 use kontiki_engine::shard::replay::{Replayed, Replayer};
 use kontiki_engine::shard::restart::{self, Cause, Failure, Restart, Step};
 use kontiki_engine::wal::{Damage, Geometry, LogIdentity, Recovered, UnreadablePages};
+use kontiki_replica::driver::heap_meter::HeapMeter;
 use kontiki_replica::driver::recovery::describe_loss;
+use kontiki_runtime::io::memory_budget;
 
 use crate::config::Config;
 
@@ -222,6 +224,7 @@ impl Member {
             .map(|file| (file.origin.mark, file.size_bytes));
         let first = restored.map(|restored| Replayed::from_checkpoint(restored, loaded.source));
         let mut replayer = first.transpose()?.map(Replayer::after).unwrap_or_default();
+        let (mut meter, clock) = (HeapMeter::default(), Clock::new());
         let files = log_files(&self.log, self.geometry, self.log_identity())?;
         let mut restart =
             Restart::without_cuts(self.identity.member, self.known.clone(), self.held);
@@ -242,7 +245,7 @@ impl Member {
                     }
                     let result = read_segments(&self.log, *recovery, &mut |piece| {
                         replayer.take([piece]);
-                        while !replayer.run(&mut Steps::new(SLICE_STEPS_MAX)) {}
+                        while !meter.replay(&mut replayer, memory_budget::bytes(), clock.now()) {}
                     })?;
                     step = restart.read(result, &Membership::default());
                 }

@@ -125,6 +125,7 @@ pub(super) fn shard_settings(
         write_keys_max: config.limits.write_keys_max,
         auto_compaction: config.auto_compaction,
         memory_budget_bytes: budget_bytes,
+        plain_bytes_max: u64::MAX,
         election_timeout: config.raft.election_timeout,
         heartbeat_interval: config.raft.heartbeat_interval,
         adapts_timeouts: config.raft.adapts_timeouts,

@@ -3,7 +3,9 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use kontiki_engine::base::Instant;
-use kontiki_engine::base::limits::{MEMORY_MEASURE_IDLE, MIB};
+use kontiki_engine::base::limits::{MEMORY_MEASURE_IDLE, MIB, SLICE_STEPS_MAX};
+use kontiki_engine::keyspace::steps::Steps;
+use kontiki_engine::shard::replay::Replayer;
 use kontiki_engine::shard::{HeapEffects, HeapUsage};
 use kontiki_runtime::io::heap::{self, CacheBypass};
 
@@ -13,8 +15,9 @@ const MEASURE_TURNOVER_BYTES: u64 = 2 * MIB;
 /// See [`HeapUsage::freed_bytes`].
 static FREED_BYTES: AtomicU64 = AtomicU64::new(0);
 
+/// Measurements of the heap for one shard.
 #[derive(Default)]
-pub(super) struct HeapMeter {
+pub struct HeapMeter {
     /// Last measurement.
     pub(super) usage: HeapUsage,
     measured_at: Instant,
@@ -26,6 +29,15 @@ pub(super) struct HeapMeter {
 }
 
 impl HeapMeter {
+    /// Runs one slice of a replay within a memory budget. Returns the result of [`Replayer::run`].
+    pub fn replay(&mut self, replayer: &mut Replayer, budget_bytes: u64, now: Instant) -> bool {
+        if self.has_turnover() {
+            let usage = self.measure(heap::allocated_bytes(), replayer.freed_bytes(), now);
+            self.perform(replayer.heap_measured(usage, budget_bytes, now));
+        }
+        replayer.run(&mut Steps::new(SLICE_STEPS_MAX))
+    }
+
     /// Returns whether the last measurement may be stale. A measurement costs as much as a put.
     pub(super) fn is_due(&self, now: Instant) -> bool {
         self.has_turnover()
@@ -34,7 +46,7 @@ impl HeapMeter {
             || CacheBypass::count() > 0
     }
 
-    pub(super) fn has_turnover(&self) -> bool {
+    fn has_turnover(&self) -> bool {
         heap::thread_turnover_bytes() - self.turnover_bytes >= MEASURE_TURNOVER_BYTES
     }
 

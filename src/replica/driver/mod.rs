@@ -10,7 +10,7 @@ pub mod core;
 pub mod demand;
 pub mod elections;
 pub mod group;
-mod heap_meter;
+pub mod heap_meter;
 mod key_filter;
 pub mod leaders;
 mod log_reads;

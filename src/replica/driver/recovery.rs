@@ -20,10 +20,9 @@ use kontiki_datadir::survey::{log_files, read_segments};
 use kontiki_datadir::{known, unreadable};
 use kontiki_engine::base::limits::{
     RECOVERY_BATCH_BYTES, RECOVERY_BATCH_PIECES_MAX, RECOVERY_BATCHES_MAX,
-    RECOVERY_UNAPPLIED_BYTES_MAX, SLICE_STEPS_MAX,
+    RECOVERY_UNAPPLIED_BYTES_MAX,
 };
 use kontiki_engine::checkpoint::Source;
-use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::shard::event::{KnownMembers, UnknownRow};
 use kontiki_engine::shard::held::Held;
 use kontiki_engine::shard::replay::{Piece, Replayed, Replayer};
@@ -34,7 +33,7 @@ use kontiki_engine::wal::{
 };
 use kontiki_runtime::io::background::{run_background, spawn_background};
 use kontiki_runtime::io::executor::yield_to_io;
-use kontiki_runtime::io::heap::{self, Arena};
+use kontiki_runtime::io::heap::Arena;
 use kontiki_runtime::io::mailbox::{Sender, mailbox};
 use kontiki_runtime::io::stats::CoreStats;
 
@@ -156,11 +155,7 @@ impl Turns<'_> {
     fn apply(&self, replayer: &mut Replayer, meter: &mut HeapMeter) -> bool {
         let now = self.clock.now();
         self.stats.turn_begin(now);
-        if meter.has_turnover() {
-            let usage = meter.measure(heap::allocated_bytes(), replayer.freed_bytes(), now);
-            meter.perform(replayer.heap_measured(usage, self.memory_budget_bytes, now));
-        }
-        let done = replayer.run(&mut Steps::new(SLICE_STEPS_MAX));
+        let done = meter.replay(replayer, self.memory_budget_bytes, now);
         self.stats.turn_end(self.clock.now());
         done
     }

@@ -88,6 +88,18 @@ pub fn value_of(operation: u32, put: usize, padding: usize) -> Bytes {
     Bytes::from(value)
 }
 
+/// Bytes below this number make up the padding of [`text_of`].
+pub const TEXT_ALPHABET: u8 = 4;
+
+/// Returns such a value whose padding compresses to less than a third.
+#[must_use]
+pub fn text_of(operation: u32, put: usize, padding: usize) -> Bytes {
+    let mut value = Vec::from(value_of(operation, put, padding));
+    let last = value.iter_mut().rev().take(padding);
+    last.for_each(|byte| *byte %= TEXT_ALPHABET);
+    Bytes::from(value)
+}
+
 /// Returns such a value that keeps the padding of `earlier`, except for a range that `inserted` random bytes replace.
 /// `removed` is clipped to the padding.
 #[must_use]

@@ -180,7 +180,7 @@ fn wrong_base_in_a_group() {
 }
 
 /// Goal: packed history is small in memory and in a checkpoint. Its hash stays the same after a kill and a restore, an old
-/// version reads back, and a restored member packs it again.
+/// version reads back, and a restored member has it packed too.
 #[test]
 fn packed_history() {
     const HASH: &str = "endpoint hashkv --write-out=fields";

@@ -8,6 +8,7 @@ mod bad_disk;
 mod birth;
 mod budgets;
 mod certificates;
+mod cold;
 mod damaged_files;
 mod differences;
 mod follow;

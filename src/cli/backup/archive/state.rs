@@ -1,7 +1,7 @@
 //! The keys of one shard at a point: a snapshot with later revisions applied, written as a new snapshot.
 //!
-//! Holds the live keys in memory. The result is compacted at its revision, because the history since the snapshot may
-//! exceed any quota. Every bucket but those of keys and leases is copied as it is, unless the caller replaces it.
+//! Holds the live keys in memory, packed. The result is compacted at its revision, because the history since the snapshot
+//! may exceed any quota. Every bucket but those of keys and leases is copied as it is, unless the caller replaces it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
@@ -10,6 +10,7 @@ use bytes::Bytes;
 use kontiki_engine::base::LeaseId;
 use kontiki_engine::base::limits::SALVAGE_LEASE_SECONDS;
 use kontiki_engine::keyspace::leases::{Grant, StoredLease};
+use kontiki_engine::keyspace::live::{LiveValues, LiveVersion};
 use kontiki_engine::keyspace::revision::{self, FIRST_MAIN};
 use kontiki_etcd::backup::ReadAt;
 use kontiki_etcd::backup::bbolt::{File, FileError, Layout, Writer};
@@ -28,18 +29,12 @@ pub(super) struct State {
     pub(super) replaced: Buckets,
     /// Latest check of the users that a replayed segment has.
     pub(super) users_checked_ms: i64,
-    live: BTreeMap<Vec<u8>, Version>,
+    live: BTreeMap<Vec<u8>, LiveVersion>,
     /// All changes of the newest revision, which a compaction keeps.
-    newest: Vec<Version>,
+    newest: Vec<(Vec<u8>, LiveVersion)>,
+    values: LiveValues,
     /// Granted TTLs by lease id.
     ttls: BTreeMap<i64, i64>,
-}
-
-#[derive(Clone)]
-struct Version {
-    key: RecordKey,
-    /// Encoded [`Record`].
-    record: Vec<u8>,
 }
 
 impl State {
@@ -63,8 +58,11 @@ impl State {
         for (sub, record) in (0..).zip(revision.records()) {
             let is_tombstone = record.version == 0;
             let found = (record.create, record.version);
-            let follows = match self.live.get(record.key).map(Version::parse) {
-                Some(old) => is_tombstone || found == (old.create, old.version.saturating_add(1)),
+            let old = self.live.get(record.key);
+            let follows = match old.map(|old| old.without_value(record.key)) {
+                Some((old, _)) => {
+                    is_tombstone || found == (old.create, old.version.saturating_add(1))
+                }
                 None => found == (main, 1),
             };
             if !follows {
@@ -89,10 +87,11 @@ impl State {
         revision: i64,
         out: &mut impl Write,
     ) -> io::Result<String> {
-        let is_older = |version: &&Version| version.key.revision.main < revision;
-        let mut versions: Vec<_> = self.live.values().filter(is_older).collect();
-        versions.sort_unstable_by_key(|version| version.key.revision);
-        versions.extend(self.newest.iter().filter(|version| !is_older(version)));
+        let is_older = |(_, version): &(_, &LiveVersion)| revision_of(version).main < revision;
+        let mut versions: Vec<_> = self.live.iter().filter(is_older).collect();
+        versions.sort_by_cached_key(|(_, version)| revision_of(version));
+        let newest = self.newest.iter().map(|(key, version)| (key, version));
+        versions.extend(newest.filter(|version| !is_older(version)));
         let layout = self.fill(
             base,
             revision,
@@ -119,7 +118,7 @@ impl State {
         &self,
         base: &File<'_, R>,
         revision: i64,
-        versions: &[&Version],
+        versions: &[(&Vec<u8>, &LiveVersion)],
         writer: Writer,
         send: &mut dyn FnMut(&[u8]) -> io::Result<()>,
     ) -> io::Result<Layout> {
@@ -135,8 +134,15 @@ impl State {
             out.writer.bucket(name);
             match name.as_str() {
                 "key" => {
-                    for version in versions {
-                        out.add(&version.key.to_bytes(), &version.record);
+                    for (key, live) in versions {
+                        let (version, value_bytes) = live.without_value(key);
+                        let size_bytes = Record::of(&version).size_bytes_with(value_bytes);
+                        out.writer
+                            .add(&RecordKey::of(&version).to_bytes(), size_bytes, |into| {
+                                self.values
+                                    .show(key, live, |version| Record::of(version).write(into));
+                            });
+                        out.flush();
                     }
                 }
                 "lease" => {
@@ -171,7 +177,7 @@ impl State {
     /// Returns the records of the leases that have keys. The end of a lease is not in the stream: if a lease without keys
     /// came back, a client could renew it, and believe that it still holds an expired lock.
     fn leases(&self) -> BTreeMap<[u8; 8], Vec<u8>> {
-        let ids = self.live.values().map(|version| version.parse().lease);
+        let ids = self.live.values().map(LiveVersion::lease);
         let record = |id: LeaseId| {
             let ttl_seconds = self.ttls.get(&id.0).copied();
             let grant = Grant::without_generation(ttl_seconds.unwrap_or(SALVAGE_LEASE_SECONDS));
@@ -181,12 +187,8 @@ impl State {
     }
 
     fn insert(&mut self, key: RecordKey, record: &Record<'_>) {
-        let mut version = Version {
-            key,
-            record: Vec::with_capacity(record.size_bytes()),
-        };
-        record.write(&mut version.record);
-        let is_older = |first: &Version| first.key.revision.main != key.revision.main;
+        let version = self.values.keep(&record.to_version(key));
+        let is_older = |(_, first): &(_, _)| revision_of(first).main != key.revision.main;
         if self.newest.first().is_some_and(is_older) {
             self.newest.clear();
         }
@@ -195,14 +197,12 @@ impl State {
         } else {
             self.live.insert(record.key.to_vec(), version.clone());
         }
-        self.newest.push(version);
+        self.newest.push((record.key.to_vec(), version));
     }
 }
 
-impl Version {
-    fn parse(&self) -> Record<'_> {
-        Record::parse(&self.record).expect("this module has encoded the record")
-    }
+fn revision_of(version: &LiveVersion) -> revision::Revision {
+    version.without_value(&[]).0.revision
 }
 
 /// Writer that passes its pages on, and keeps the first error.

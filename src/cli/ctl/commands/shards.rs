@@ -354,11 +354,12 @@ fn save_stopped(data_dir: &str, wal_dir: &str, directory: &Path) -> Outcome<Mani
         format!("--data-dir={data_dir}"),
         format!("--wal-dir={wal_dir}"),
     ];
-    let Invocation::Run(config, _) =
+    let Invocation::Run(mut config, _) =
         config::parse(&flags, &[], None).map_err(Failure::arguments)?
     else {
         unreachable!("the flags request neither the help nor the version");
     };
+    crate::member::plan_offline_memory(&mut config);
     progress::show_io("saving", || Manifest::save_stopped(&config, directory))
         .map_err(Failure::error)
 }

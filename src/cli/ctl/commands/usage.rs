@@ -161,12 +161,20 @@ fn report(response: &UsageResponse, place: &str, draw: fn(&Table) -> String) -> 
                 size(usage.bytes.cast_signed()),
                 usage.history_versions.to_string(),
                 size(usage.history_bytes.cast_signed()),
+                // A member that reports none packs nothing.
+                size(
+                    match usage.stored_bytes {
+                        0 => usage.bytes + usage.history_bytes,
+                        stored => stored,
+                    }
+                    .cast_signed(),
+                ),
             ]
         };
         let rows = response.prefixes.iter();
         let rows = rows.map(|usage| row(shown(&usage.prefix), usage));
         let table = Table::new(
-            "prefix, keys, size, old versions, history size",
+            "prefix, keys, size, old versions, history size, stored",
             rows.chain([row("(total)".to_owned(), total)]),
         );
         let mut text = draw(&table.with_names_first());

@@ -1,8 +1,8 @@
 //! Memory budgets of the followers: growing writes need room at a majority, and a full leader hands over if that helps.
 //!
 //! A follower never rejects entries for memory, because the deletion that frees it comes behind them. It reports its
-//! *capacity* instead: the size of the keyspace at which its budget is exhausted. The leader compares that with its own
-//! keyspace, so a report stays valid while the follower lags. A voter without a report counts as having room.
+//! *capacity* instead: the plain size of the keyspace at which its budget is exhausted, because stored sizes differ.
+//! The leader compares that with its own keyspace, so a report stays valid while the follower lags. A voter without a report counts as having room.
 //!
 //! A report describes a member, so it outlasts a change of the leader. A new leader does not know yet which followers are
 //! alive. If only their responses can decide whether a write has room, the write waits for them.

@@ -214,14 +214,13 @@ impl Shard {
         if !self.storage.checkpoints.may_begin() {
             return;
         }
-        let reader = Reader::new(self.settings.identity.cluster, self.settings.shard);
         let receiving = Receiving {
             from,
             term,
             attempt,
             id,
             size_bytes,
-            reader: Some(Box::new(reader)),
+            reader: Some(self.checkpoint_reader()),
             early: BTreeMap::new(),
             next_block: 0,
             whole: None,
@@ -297,6 +296,7 @@ impl Shard {
         let mut refused = None;
         while let Some(reader) = &mut receiving.reader
             && receiving.blocks_waiting < CHECKPOINT_BLOCKS_WAITING_MAX
+            && !reader.pack(steps)
             && !steps.spent()
             && let Some(block) = receiving.early.remove(&receiving.next_block)
         {

@@ -3,7 +3,7 @@
 //! Members announce the level of their build with each connection, so a member that was started again with an older
 //! build is noticed. Must never lower a level: the log may hold entries that need it.
 //!
-//! A new or restored cluster, and old data, begin below [`FeatureLevel::OLDEST`]. No older peer is admitted, so the first
+//! A new cluster and old data begin below [`FeatureLevel::OLDEST`]. No older peer is admitted, so the first
 //! leader logs that level without waiting for any member, also during a downgrade.
 
 use std::collections::BTreeMap;

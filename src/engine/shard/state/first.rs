@@ -50,7 +50,10 @@ impl FirstState {
             ]
         });
         let chain = |hash, word: u64| xxh3_64_with_seed(&word.to_le_bytes(), hash);
-        words.fold(0, chain).max(1)
+        // Members that 0.4.0 has restored from the same file begin at another level, so they have another history.
+        words
+            .fold(Feature::Differences.level().0.into(), chain)
+            .max(1)
     }
 
     /// Begins the checkpoint of a cluster with these members.
@@ -60,32 +63,19 @@ impl FirstState {
         members: impl Iterator<Item = Member>,
     ) -> FirstCheckpoint {
         let mut keyspace = self.keyspace;
-        let walk = StateWalk::new(&mut keyspace);
+        let (downgrade, packed) = (self.downgrade_level, Feature::Differences.level());
+        let level = downgrade.unwrap_or(packed);
+        let walk = StateWalk::new(&mut keyspace).with_packed(level >= packed);
         let origin = Origin {
             cluster,
             shard,
             term: self.position.term,
             mark: walk.mark(),
         };
-        let auth = self.auth.changes();
-        // A checkpoint with leases or users is readable for members of their level only.
-        let feature = if keyspace.has_bump_marker() {
-            Feature::BumpMarker
-        } else if keyspace.v2().rows().is_some() {
-            Feature::V2
-        } else if keyspace.has_lease_checkpoints() {
-            Feature::LeaseCheckpoints
-        } else if auth.is_empty() {
-            Feature::Leases
-        } else {
-            Feature::Auth
-        };
-        let downgrade = self.downgrade_level;
-        let level = feature.level().max(downgrade.unwrap_or_default());
         let changes = std::iter::once(ClusterChange::FeatureLevel(level))
             .chain(downgrade.map(|_| ClusterChange::Downgraded(true)))
             .chain(members.map(ClusterChange::MemberAdded))
-            .chain(auth.into_iter().map(ClusterChange::Auth));
+            .chain(self.auth.changes().into_iter().map(ClusterChange::Auth));
         let mut state = State::default();
         for change in changes {
             state.cluster.apply(origin.mark.index, change);

@@ -149,7 +149,7 @@ impl Shard {
 
 /// Returns the memory that the keyspace has ever taken. Freed memory may only have become holes, so it makes no room.
 fn written_bytes(keyspace: &Keyspace) -> u64 {
-    keyspace.size_bytes() + keyspace.freed_bytes()
+    keyspace.stored_bytes() + keyspace.freed_bytes()
 }
 
 /// Returns whether a condition has been true for [`HEAP_LASTING_TIME`].

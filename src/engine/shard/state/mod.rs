@@ -80,7 +80,7 @@ impl State {
                 || self.heap.relocate(&mut self.keyspace, steps);
     }
 
-    /// Packs history for the rest of the slice.
+    /// Packs for the rest of the slice.
     #[inline]
     pub(crate) fn pack(&mut self, steps: &mut Steps) {
         if self.keyspace.has_packing() {
@@ -95,7 +95,9 @@ impl State {
 
     #[inline]
     pub(crate) fn holds_writes(&self) -> bool {
-        self.awaits_snapshots || self.heap.holds_writes(&self.keyspace)
+        self.awaits_snapshots
+            || self.heap.holds_writes(&self.keyspace)
+            || self.keyspace.awaits_packing()
     }
 
     /// Shows everything up to `index` to readers.

@@ -15,6 +15,7 @@ use crate::checkpoint::{Restored, Source};
 use crate::frame::{self, AccessError, Record, RecordHeader, Records};
 use crate::keyspace::Keyspace;
 use crate::keyspace::auth::AuthTable;
+use crate::keyspace::cold::MemoryUse;
 use crate::keyspace::difference::saved_bytes;
 use crate::keyspace::steps::Steps;
 use crate::raft::{LogTerms, Membership, Position};
@@ -333,8 +334,8 @@ impl Replayer {
         self.replayed.state.keyspace.freed_bytes()
     }
 
-    /// Takes a measurement of the heap: a replay makes the same holes as the writes did. [`Replayer::run`] completes a
-    /// pass before it asks for more entries.
+    /// Takes a measurement of the heap: a replay makes the same holes as the writes did, and needs the same packing.
+    /// [`Replayer::run`] completes both before it asks for more entries.
     pub fn heap_measured(
         &mut self,
         usage: HeapUsage,
@@ -346,6 +347,12 @@ impl Replayer {
             .heap
             .measured(usage, &state.keyspace, budget_bytes, now);
         state.reclaiming |= effects.has_pass;
+        if state.may_pack() {
+            state.keyspace.note_memory(MemoryUse {
+                used_bytes: usage.used_bytes,
+                budget_bytes,
+            });
+        }
         effects
     }
 

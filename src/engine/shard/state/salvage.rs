@@ -22,14 +22,12 @@ use crate::checkpoint::scan::Found;
 use crate::checkpoint::{Row, TABLE_AUTH, TABLE_V2, leases_of_row};
 use crate::frame::{self, AccessError, Record, RecordKind};
 use crate::keyspace::auth::{AuthTable, Change};
-use crate::keyspace::codec::Codec;
 use crate::keyspace::difference::ArchivedDifference;
 use crate::keyspace::digest::Digest;
 use crate::keyspace::effects::ArchivedEffect;
 use crate::keyspace::leases::Grant;
-use crate::keyspace::live::LiveVersion;
+use crate::keyspace::live::{LiveValues, LiveVersion};
 use crate::keyspace::markers::PLACEHOLDER_KEY;
-use crate::keyspace::packed::PackedValue;
 use crate::keyspace::revision::{FIRST_MAIN, Revision};
 use crate::keyspace::span::Span;
 use crate::keyspace::state::{StateBuilder, StateError, StateMark, StateVersion};
@@ -74,7 +72,7 @@ pub struct Salvage {
     gaps: Vec<RangeInclusive<Index>>,
     /// Keys whose last put could not be rebuilt. Those without an earlier value are not in `keys`.
     outdated: BTreeSet<Bytes>,
-    codec: Codec,
+    values: LiveValues,
 }
 
 impl Salvage {
@@ -95,7 +93,7 @@ impl Salvage {
             pending: VecDeque::new(),
             gaps: Vec::new(),
             outdated: BTreeSet::new(),
-            codec: Codec::default(),
+            values: LiveValues::default(),
         }
     }
 
@@ -139,26 +137,13 @@ impl Salvage {
 
     fn take_version(&mut self, version: &StateVersion<'_>, form: Form) {
         self.revision = self.revision.max(version.revision.main);
-        let value = match form {
-            Form::Plain => Some(version.value.into()),
-            Form::Alone => PackedValue::parse(version.value)
-                .and_then(|packed| packed.expand_alone(&self.codec)),
-            // Its base comes later and replaces it, unless that is lost.
-            Form::Difference => None,
-        };
-        let Some(value) = value else {
+        // The base of a difference comes later and replaces it, unless that is lost.
+        let Some(live) = self.values.keep_stored(version, form) else {
             self.outdated.insert(Bytes::copy_from_slice(version.key));
             return;
         };
         self.remove(version.key);
         if version.create != 0 {
-            let live = LiveVersion {
-                revision: version.revision,
-                create: version.create,
-                version: version.version,
-                lease: version.lease,
-                value: value.into(),
-            };
             self.insert(version.key, live);
         }
     }
@@ -290,7 +275,9 @@ impl Salvage {
         for (id, ttl_seconds) in self.leases {
             builder.push_lease(id, Grant::without_generation(ttl_seconds).into())?;
         }
-        builder.push_live_versions(self.keys)?;
+        for (key, live) in self.keys {
+            builder.push_live(&key, &live)?;
+        }
         builder.push(&StateVersion::tombstone(
             PLACEHOLDER_KEY,
             Revision { main, sub: 0 },
@@ -383,7 +370,7 @@ impl Salvage {
             match effect {
                 ArchivedEffect::Put { key, value, lease } => {
                     let lease = LeaseId(lease.to_native());
-                    self.put(key, value[..].into(), lease, Revision { main, sub });
+                    self.put(key, value, lease, Revision { main, sub });
                     sub += 1;
                 }
                 ArchivedEffect::Difference(difference) => {
@@ -394,13 +381,14 @@ impl Salvage {
                     (main, sub) = (copy.main.to_native(), copy.sub.to_native());
                     self.remove(&copy.key);
                     if copy.create != 0 {
-                        let live = LiveVersion {
+                        let live = self.values.keep(&StateVersion {
+                            key: &copy.key,
                             revision: Revision { main, sub },
                             create: copy.create.to_native(),
                             version: copy.version.to_native(),
                             lease: LeaseId(copy.lease.to_native()),
-                            value: copy.value[..].into(),
-                        };
+                            value: &copy.value,
+                        });
                         self.insert(&copy.key, live);
                     }
                     sub += 1;
@@ -438,30 +426,29 @@ impl Salvage {
         }
     }
 
-    fn put(&mut self, key: &[u8], value: Box<[u8]>, lease: LeaseId, revision: Revision) {
-        let before = self.remove(key);
-        let live = LiveVersion {
+    fn put(&mut self, key: &[u8], value: &[u8], lease: LeaseId, revision: Revision) {
+        let before = self.remove(key).map(|live| live.without_value(key).0);
+        let live = self.values.keep(&StateVersion {
+            key,
             revision,
-            create: before
-                .as_ref()
-                .map_or(revision.main, |before| before.create),
+            create: before.map_or(revision.main, |before| before.create),
             version: before.map_or(1, |before| before.version + 1),
             lease,
             value,
-        };
+        });
         self.insert(key, live);
     }
 
     fn put_difference(&mut self, difference: &ArchivedDifference, revision: Revision) {
         let (key, lease) = (&difference.key[..], LeaseId(difference.lease.to_native()));
-        let held = self.keys.get(key).map(|live| &live.value);
-        let rebuilt = difference.rebuild(held.map_or(&[], |value| value), &self.codec);
-        if let Some(value) = rebuilt {
-            return self.put(key, value.into(), lease, revision);
+        let rebuild = |base: &StateVersion<'_>| difference.rebuild(base.value, self.values.codec());
+        let held = self.keys.get(key);
+        if let Some(value) = held.and_then(|live| self.values.show(key, live, rebuild)) {
+            return self.put(key, &value, lease, revision);
         }
         // The old value keeps its own revision, so that a compare with the lost one fails. The old lease may end.
         if let Some(live) = self.remove(key) {
-            self.insert(key, LiveVersion { lease, ..live });
+            self.insert(key, live.with_lease(lease));
         }
         self.outdated.insert(Bytes::copy_from_slice(key));
     }
@@ -481,8 +468,8 @@ impl Salvage {
 
     fn insert(&mut self, key: &[u8], live: LiveVersion) {
         let key = Bytes::copy_from_slice(key);
-        if live.lease != LeaseId(0) {
-            self.attached.insert((live.lease, key.clone()));
+        if live.lease() != LeaseId(0) {
+            self.attached.insert((live.lease(), key.clone()));
         }
         self.keys.insert(key, live);
     }
@@ -490,7 +477,7 @@ impl Salvage {
     fn remove(&mut self, key: &[u8]) -> Option<LiveVersion> {
         self.outdated.remove(key);
         let (key, live) = self.keys.remove_entry(key)?;
-        self.attached.remove(&(live.lease, key));
+        self.attached.remove(&(live.lease(), key));
         Some(live)
     }
 
@@ -552,7 +539,7 @@ mod tests {
         let found = salvage
             .keys
             .iter()
-            .map(|(key, live)| (&key[..], live.revision.main));
+            .map(|(key, live)| (&key[..], live.without_value(key).0.revision.main));
         assert!(found.eq(keys.iter().map(|(key, main)| (key.as_bytes(), *main))));
         salvage
     }
@@ -654,7 +641,8 @@ mod tests {
                 .outdated_keys()
                 .eq([(&b"a"[..], true), (b"c", false)])
         );
-        assert!(salvage.keys.values().map(|live| live.value[0]).eq([1, 2]));
+        let first_byte = |live| salvage.values.show(&[], live, |version| version.value[0]);
+        assert!(salvage.keys.values().map(first_byte).eq([1, 2]));
     }
 
     /// Goal: deletions take their interval, and the end of a lease its keys. A key whose lease is lost gets that lease anew.

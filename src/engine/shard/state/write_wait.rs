@@ -40,7 +40,7 @@ pub enum WriteWait {
     Announcement,
     /// Writes gather to share the next commit.
     Round,
-    /// Writes would outrun the defragmentation of the heap, or need the memory that snapshots retain.
+    /// Writes would outrun the defragmentation of the heap, or need memory that snapshots retain or packing may free.
     Heap,
     /// An earlier write or entry needs another slice.
     Earlier,
@@ -89,7 +89,7 @@ impl Shard {
             WriteWait::Announcement
         } else if requests.rounds.is_holding {
             WriteWait::Round
-        } else if self.state.holds_writes() {
+        } else if self.state.holds_writes() || self.state.keyspace.awaits_ripe_values() {
             WriteWait::Heap
         } else if requests.job.is_some() || self.state.applier.has_work() {
             WriteWait::Earlier

@@ -392,7 +392,7 @@ impl Shard {
         // Without a segment more than at the last one, another would free nothing.
         let log_is_long = self.storage.log.log_size_bytes() >= self.storage.log_bytes_max()
             && self.storage.log.next_segment() > last_began.next_segment;
-        let state = self.state.keyspace.size_bytes();
+        let state = self.state.keyspace.stored_bytes();
         let log_per_checkpoint = LOG_BYTES_PER_CHECKPOINT_MIN.max(LOG_PER_STATE * state);
         let log_is_long =
             log_is_long || self.storage.log_bytes_since(last_began) >= log_per_checkpoint;
@@ -443,7 +443,7 @@ impl Shard {
             ..
         } = &self.storage.checkpoints;
         let is_idle = writing.is_none() && incoming.is_idle() && !to_mark && mark.is_none();
-        let state = self.state.keyspace.size_bytes();
+        let state = self.state.keyspace.stored_bytes();
         // The file repeats the key in each version, the account of memory does not.
         let size = match last {
             Some(last) => state.max(last.size_bytes.min(2 * state)),

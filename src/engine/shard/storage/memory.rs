@@ -1,5 +1,7 @@
 //! The quota and the memory budget: which writes they reject, and how an operator learns of it.
 //!
+//! The quota counts plain bytes, and the budget stored ones. Before the budget is exhausted, cold values are packed.
+//!
 //! Readers never cause a rejection. The memory of clients is not part of the measured memory, and cursors that keep
 //! compacted versions are ended when a limit is reached. While such versions are being freed, the limits are a little
 //! higher. The budgets of followers count too: see `group::budgets`.
@@ -13,6 +15,7 @@ use crate::base::limits::{
     RECLAIM_HEADROOM_DIVISOR, SNAPSHOT_RETAINED_DIVISOR, SPACE_WARNING_PERCENT,
 };
 use crate::keyspace::Keyspace;
+use crate::keyspace::cold::MemoryUse;
 use crate::raft::Role;
 use crate::shard::Shard;
 use crate::shard::cluster::ClusterChange;
@@ -35,7 +38,7 @@ const DELETION_HEADROOM_DIVISOR: u64 = 6;
 pub(crate) struct Memory {
     /// Last measurement, without the memory of clients.
     measured_bytes: u64,
-    /// Size of the keyspace at that time, with the versions that snapshots retained.
+    /// Stored size of the keyspace at that time, with the versions that snapshots retained.
     keyspace_bytes: u64,
     /// Time of the last rejected write. Cleared when a write is accepted, when the memory is well below the budget, and when
     /// this member no longer leads.
@@ -54,7 +57,7 @@ pub(crate) struct Memory {
 impl Memory {
     /// Returns the last measurement, corrected by the change of the keyspace since then, without retained versions.
     pub(in crate::shard) fn allocated_bytes(&self, keyspace: &Keyspace) -> u64 {
-        (self.measured_bytes + keyspace.size_bytes()).saturating_sub(self.keyspace_bytes)
+        (self.measured_bytes + keyspace.stored_bytes()).saturating_sub(self.keyspace_bytes)
     }
 
     /// Returns whether writes are rejected for the budget, although no alarm is in the log.
@@ -85,18 +88,36 @@ impl Shard {
         let (memory, keyspace) = (&self.storage.memory, &self.state.keyspace);
         let headroom = self.settings.memory_budget_bytes / DELETION_HEADROOM_DIVISOR;
         let reserved = keyspace.deletion_bytes().saturating_sub(headroom);
-        let size = keyspace.size_bytes();
-        size.max(memory.allocated_bytes(keyspace) + reserved)
+        let stored = keyspace.stored_bytes();
+        stored.max(memory.allocated_bytes(keyspace) + reserved)
     }
 
-    /// Returns the size of the keyspace at which the budget is exhausted.
+    /// Returns the plain size of the keyspace at which the budget is exhausted, if further values do not shrink.
     pub(in crate::shard) fn capacity_bytes(&self) -> u64 {
-        let other_bytes = self.memory_used_bytes() - self.state.keyspace.size_bytes();
+        let keyspace = &self.state.keyspace;
+        let other_bytes = self.memory_used_bytes() - keyspace.stored_bytes();
         // Entries that wait for their apply are part of the leader's keyspace already.
         let other_bytes = other_bytes.saturating_sub(self.state.applier.size_bytes());
-        self.settings
+        let packed_away_bytes = keyspace.size_bytes() - keyspace.stored_bytes();
+        let room_bytes = self
+            .settings
             .memory_budget_bytes
-            .saturating_sub(other_bytes)
+            .saturating_sub(other_bytes);
+        room_bytes.saturating_add(packed_away_bytes + keyspace.packable_away_bytes())
+    }
+
+    /// Tells the keyspace how much to pack, if the feature level allows that.
+    pub(in crate::shard) fn plan_packing(&mut self) {
+        if self.state.may_pack() {
+            let memory = MemoryUse {
+                used_bytes: self.memory_used_bytes(),
+                budget_bytes: self.settings.memory_budget_bytes,
+            };
+            let keyspace = &mut self.state.keyspace;
+            keyspace.allow_packing();
+            keyspace.limit_plain(self.settings.plain_bytes_max);
+            keyspace.note_memory(memory);
+        }
     }
 
     pub(in crate::shard) fn memory_measured(&mut self, used_bytes: u64, now: Instant) {
@@ -104,7 +125,7 @@ impl Shard {
         // A tick may repeat the last measurement. The keyspace's growth since then must still count.
         if used_bytes != memory.measured_bytes || used_bytes == 0 {
             memory.measured_bytes = used_bytes;
-            memory.keyspace_bytes = keyspace.size_bytes() + keyspace.retained_bytes();
+            memory.keyspace_bytes = keyspace.stored_bytes() + keyspace.retained_bytes();
         }
         let is_well_below =
             |bytes: u64, limit: u64| bytes < limit - limit / RECLAIM_HEADROOM_DIVISOR;
@@ -172,7 +193,7 @@ impl Shard {
         let is_above_majority = exceeds(size, majority);
         let now = self.requests.pending.now;
         // An alarm in the log would also stop the members with larger budgets.
-        if is_above_quota || !self.group.has_peers && exceeds(size, budget) {
+        if is_above_quota || !self.group.has_peers && exceeds(keyspace.stored_bytes(), budget) {
             let alarm = Alarm {
                 member: self.settings.identity.member,
                 kind: AlarmKind::NoSpace,

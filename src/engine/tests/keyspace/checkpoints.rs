@@ -12,8 +12,8 @@ use kontiki_engine::keyspace::steps::Steps;
 
 use super::rig::{Rig, Write};
 
-const CLUSTER: ClusterId = ClusterId(0x0102_0304_0506_0708);
-const SHARD: ShardId = ShardId(3);
+pub(crate) const CLUSTER: ClusterId = ClusterId(0x0102_0304_0506_0708);
+pub(crate) const SHARD: ShardId = ShardId(3);
 
 /// A checkpoint that is being written.
 pub(crate) struct Checkpointed {

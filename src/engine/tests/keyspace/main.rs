@@ -1,6 +1,7 @@
 //! The keyspace from outside: against a slow obvious model, through checkpoints, and with a million keys.
 
 mod checkpoints;
+mod cold;
 mod copies;
 mod counts;
 mod cursors;

@@ -16,7 +16,7 @@ use crate::differences::{Trio, deletion, put, random, txn};
 use crate::rig::{Rig, Write};
 
 /// Returns a version of a document that also compresses alone.
-fn document(size: usize, edit: usize) -> Vec<u8> {
+pub(crate) fn document(size: usize, edit: usize) -> Vec<u8> {
     let mut dice = fastrand::Rng::with_seed(size as u64);
     let text = std::iter::repeat_with(|| dice.u8(b'a'..=b'h')).take(size);
     (edit * edit).to_string().bytes().chain(text).collect()
@@ -27,11 +27,11 @@ fn everything() -> KeyRange {
     KeyRange { key, range_end }
 }
 
-fn commit(rig: &mut Rig) {
+pub(crate) fn commit(rig: &mut Rig) {
     rig.keyspace.commit(rig.keyspace.applied_index());
 }
 
-fn pack_all(rig: &mut Rig) {
+pub(crate) fn pack_all(rig: &mut Rig) {
     while rig.keyspace.has_packing() {
         rig.keyspace.pack(&mut Steps::new(rig.slice));
     }
@@ -49,7 +49,7 @@ fn with_versions(size: usize, count: usize) -> Trio {
 }
 
 /// Returns the form of each version, as a letter.
-fn forms(keyspace: &mut Keyspace) -> String {
+pub(crate) fn forms(keyspace: &mut Keyspace) -> String {
     let (mut walk, mut forms) = (StateWalk::new(keyspace).with_packed(true), String::new());
     walk.run(keyspace, &mut Steps::new(usize::MAX), &mut |_, form| {
         forms.push(['p', 'a', 'd'][form as usize]);
@@ -68,7 +68,7 @@ fn load(rig: &mut Rig, has_packed: bool) -> Rig {
 }
 
 /// Compares all events, and a read of each kind at some revisions.
-fn assert_same(packed: &mut Rig, plain: &mut Rig, dice: &mut fastrand::Rng) {
+pub(crate) fn assert_same(packed: &mut Rig, plain: &mut Rig, dice: &mut fastrand::Rng) {
     let floor = packed.keyspace.compacted_revision().max(1);
     let events = |rig: &Rig| rig.events(floor, &everything());
     assert!(events(packed) == events(plain));
@@ -103,13 +103,16 @@ fn paged(rig: &mut Rig, mut request: RangeRequest) -> Vec<KeyValue> {
     kvs
 }
 
-/// Goal: among edits, deletions, compactions, truncations and checkpoints, packing changes no read and no size.
+/// Goal: among edits, deletions, compactions, truncations and checkpoints, packing changes no read and no size. That holds
+/// with any threshold for cold values.
 #[test]
 fn like_plain_values() {
     let mut packed_away_bytes = 0;
     for seed in 0..20 {
         let (mut trio, mut dice) = (Trio::new(), fastrand::Rng::with_seed(seed));
         trio.write(Write::GrantLease(LeaseId(7), 10));
+        let plain_bytes_max = [u64::MAX, 0, 2_000][seed as usize % 3];
+        trio.follower.keyspace.limit_plain(plain_bytes_max);
         let mut writing = None;
         for edit in 0..300 {
             let key = dice.usize(..3);

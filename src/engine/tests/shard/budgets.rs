@@ -1,6 +1,6 @@
 //! Members with different memory budgets.
 
-use kontiki_engine::base::{LeaseId, MemberId};
+use kontiki_engine::base::{FeatureLevel, LeaseId, MemberId};
 use kontiki_engine::keyspace::request::DeleteRangeRequest;
 use kontiki_engine::raft::Body;
 use kontiki_engine::shard::Settings;
@@ -360,4 +360,59 @@ fn warning_names_the_flag() {
             assert_eq!(notices(&cluster, FIRST, flag), count);
         }
     }
+}
+
+/// Puts documents under new keys until one is rejected. Returns the plain size that the first member then has.
+fn fill_with_documents(cluster: &mut Cluster) -> u64 {
+    for key in 0.. {
+        let text = Vec::from_iter(
+            random_value(VALUE_BYTES as usize)
+                .iter()
+                .map(|byte| byte % 4),
+        );
+        if let (Err(refusal), _) = cluster.call(FIRST, put(&key.to_string(), text)) {
+            assert_eq!(refusal, Refusal::NoSpace);
+            break;
+        }
+        cluster.run(20);
+    }
+    cluster.group.member(FIRST).shard.keyspace().size_bytes()
+}
+
+/// Goal: documents fill the budgets of a majority at their packed size, although a larger leader keeps them plain. A
+/// deletion and a compaction make room again.
+#[test]
+fn documents_count_packed() {
+    for budgets in [&[SMALL][..], &[SMALL; 3], &[20 * SMALL, SMALL, SMALL]] {
+        let mut cluster = start(budgets);
+        let plain_bytes = fill_with_documents(&mut cluster);
+        assert!(plain_bytes > SMALL * 5 / 2, "{plain_bytes} in {budgets:?}");
+        cluster.run(200);
+        for (member, budget) in cluster.group.members.values().zip(budgets) {
+            let stored_bytes = member.shard.keyspace().stored_bytes();
+            match *budget {
+                SMALL => assert!(
+                    (SMALL * 9 / 10..=SMALL).contains(&stored_bytes),
+                    "{stored_bytes}"
+                ),
+                _ => assert_eq!(stored_bytes, plain_bytes),
+            }
+        }
+        free(&mut cluster);
+        cluster.run(200);
+        let stored_bytes = cluster.group.member(FIRST).shard.keyspace().stored_bytes();
+        assert!(stored_bytes < SMALL / 10, "{stored_bytes}");
+        if budgets.len() > 1 {
+            grow_to(&mut cluster, SMALL * 9 / 10);
+        }
+    }
+}
+
+/// Goal: below the feature level of packed values, documents count at their plain size.
+#[test]
+fn old_level_packs_nothing() {
+    let mut cluster = start_with(&[SMALL; 3], |settings| {
+        settings.level = FeatureLevel::OLDEST
+    });
+    assert!(fill_with_documents(&mut cluster) <= SMALL);
 }

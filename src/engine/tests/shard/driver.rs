@@ -160,6 +160,7 @@ pub(crate) fn settings() -> Settings {
         auto_compaction: None,
         lease_checkpoint_interval: None,
         memory_budget_bytes: u64::MAX,
+        plain_bytes_max: u64::MAX,
         election_timeout: Duration::from_secs(1),
         heartbeat_interval: Duration::from_millis(100),
         pre_vote: true,

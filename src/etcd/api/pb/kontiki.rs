@@ -201,6 +201,9 @@ pub struct PrefixUsage {
     /// Size of their values, and of the keys that are deleted.
     #[prost(uint64, tag = "5")]
     pub history_bytes: u64,
+    /// Sum of bytes and history_bytes, with packed values at the size that they have in this member's memory.
+    #[prost(uint64, tag = "6")]
+    pub stored_bytes: u64,
 }
 /// Estimates from a sample, for the whole window.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

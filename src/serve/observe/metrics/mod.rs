@@ -250,7 +250,7 @@ fn shard_rows(own: MemberId, figures: &Figures) -> Vec<Row> {
         (GAUGE, "kontiki_quota_bytes", "Quota of the keyspace, as configured.", status.db_size_quota_bytes.unsigned_abs()),
         (GAUGE, "etcd_mvcc_db_total_size_in_bytes", "Size of the keyspace.", status.db_size_bytes.unsigned_abs()),
         (GAUGE, "etcd_mvcc_db_total_size_in_use_in_bytes", "Size of the keyspace.", status.db_size_in_use_bytes.unsigned_abs()),
-        (GAUGE, "kontiki_keyspace_stored_bytes", "Size of the keyspace as memory and checkpoints hold it, with packed history.", figures.stored_bytes),
+        (GAUGE, "kontiki_keyspace_stored_bytes", "Size of the keyspace as memory and checkpoints hold it, with packed values.", figures.stored_bytes),
         (COUNTER, "etcd_mvcc_put_total", "Puts applied.", tally.puts),
         (COUNTER, "etcd_mvcc_delete_total", "Deletions applied.", tally.deletions),
         (GAUGE, "etcd_debugging_mvcc_total_put_size_in_bytes", "Keys and values of the applied puts.", tally.put_bytes),

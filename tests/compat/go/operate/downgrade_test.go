@@ -51,7 +51,6 @@ func TestDowngrade(t *testing.T) {
 		members = []*member.Member{member.Start(t, members[0].Kind, forced)}
 		shows("3.6")
 		if members[0].Kind.Name == "kontiki" {
-			// The data alone would need only level 3.
 			awaitSeries(t, members[0], "kontiki_feature_level", 13, many)
 		}
 		step(pb.DowngradeRequest_CANCEL, "")

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use super::{Incoming, Whole};
 use crate::base::limits::{TRANSFER_BLOCK_STEPS, TRANSFER_READ_BLOCKS};
 use crate::checkpoint::Reader;
+use crate::keyspace::cold::MemoryUse;
 use crate::keyspace::steps::Steps;
 use crate::raft::Role;
 use crate::shard::Shard;
@@ -60,13 +61,25 @@ impl Shard {
     /// Returns the memory that a received state may take beside the present one.
     pub(super) fn room_for_second_state(&self) -> u64 {
         let limit = self.storage.checkpoints.limits().states_bytes_max;
-        let old = self.state.keyspace.size_bytes();
+        let old = self.state.keyspace.stored_bytes();
         if old < limit / SMALL_STATE_DIVISOR {
             return u64::MAX;
         }
         // The old keys are dropped without tombstones.
         let used = self.storage.memory.allocated_bytes(&self.state.keyspace);
         limit.saturating_sub(old.max(used))
+    }
+
+    /// Returns a reader whose state fits into the budget in the place of the present one. The leader may have more memory.
+    pub(super) fn checkpoint_reader(&self) -> Box<Reader> {
+        let keyspace = &self.state.keyspace;
+        let used_bytes = self.storage.memory.allocated_bytes(keyspace);
+        let mut reader = Reader::new(self.settings.identity.cluster, self.settings.shard);
+        reader.note_memory(MemoryUse {
+            used_bytes: used_bytes.saturating_sub(keyspace.stored_bytes()),
+            budget_bytes: self.settings.memory_budget_bytes,
+        });
+        Box::new(reader)
     }
 
     /// Drops the old keys, once no entry is left to apply to them.
@@ -77,12 +90,12 @@ impl Shard {
         for key in self.requests.reads.drop_running() {
             self.finish(key, Err(Refusal::LeaderChanged));
         }
+        let reader = self.checkpoint_reader();
         let checkpoints = &mut self.storage.checkpoints;
         let receiving = checkpoints.incoming.receiving.as_mut();
         let receiving = receiving.expect("its file is durable");
-        let reader = Reader::new(self.settings.identity.cluster, self.settings.shard);
         receiving.reload = Some(Reload {
-            reader: Box::new(reader),
+            reader,
             blocks: VecDeque::new(),
             next_read: 0,
             is_reading: false,
@@ -112,6 +125,7 @@ impl Shard {
         };
         let mut is_valid = true;
         while is_valid
+            && !reload.reader.pack(steps)
             && !steps.spent()
             && let Some(block) = reload.blocks.pop_front()
         {

@@ -10,7 +10,7 @@ const BUSY_ROWS_MAX = 10;
 const BUSY_INTERVAL_MS = 2_000;
 
 /**
- * @typedef {Partial<Record<"prefix" | "keys" | "bytes" | "history_versions" | "history_bytes", string>>} Size
+ * @typedef {Partial<Record<"prefix" | "keys" | "bytes" | "history_versions" | "history_bytes" | "stored_bytes", string>>} Size
  * @typedef {Partial<Record<"name" | "writes" | "reads" | "bytes" | "watch_events", string>>} Busy
  * @typedef {object} Usage
  * @property {Size} [total]
@@ -66,6 +66,7 @@ function sizes({ total = {}, prefixes = [], truncated }, parent) {
     size(row.bytes),
     count(row.history_versions),
     size(row.history_bytes),
+    size(row.stored_bytes),
   ];
   const rows = prefixes.map((row) => {
     const prefix = decoded(row.prefix);
@@ -73,7 +74,7 @@ function sizes({ total = {}, prefixes = [], truncated }, parent) {
     const name = link(hasLevels ? "usage" : "keys", { prefix }, prefix);
     return [html("div", "share", name, bar(weight(row) / weight(total))), ...figures(row)];
   });
-  const titles = ["Prefix", "#Keys", "#Size", "#Old versions", "#Their size"];
+  const titles = ["Prefix", "#Keys", "#Size", "#Old versions", "#Their size", "#Stored"];
   const content =
     rows.length > 0 ? table(titles, [...rows, [html("b", {}, "Total"), ...figures(total)]]) : empty("No keys");
   const note = html(

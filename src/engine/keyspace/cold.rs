@@ -1,0 +1,243 @@
+//! Cold values: when memory gets short, plain values are packed, those written longest ago first.
+//!
+//! ```text
+//! revisions   tried | next      compacted | in the history      | ripe
+//!                   | passes over the keys | one change at a time |
+//! ```
+//!
+//! A compaction takes away the order of the values below its floor. So each pass over the keys takes the older half of
+//! the revisions that are left there.
+
+use super::Keyspace;
+use super::packing::Pass;
+use super::record::Record;
+use super::revision::Revision;
+use super::state::HISTORY_STEPS;
+use super::steps::Steps;
+use crate::base::limits::{
+    COLD_LAG_DIVISOR, COLD_ROOM_DIVISOR, COLD_WAIT_DIVISOR, ENTRY_SIZE_BYTES_MAX,
+};
+
+/// Untried bytes for each key below which a pass would take more time for the keys than for the values.
+const PASS_BYTES_PER_KEY: u64 = 16;
+/// A pass that is split in two has at least one revision for this many keys.
+const PASS_KEYS_PER_REVISION: i64 = 4;
+
+/// Memory of a process at one moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemoryUse {
+    /// Memory that counts towards the budget, with the keyspace.
+    pub used_bytes: u64,
+    pub budget_bytes: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Cold {
+    /// Revision before which every value is tried or skipped.
+    next: Revision,
+    pass: Option<Pass>,
+    /// Whether a value was left plain because a snapshot may hold it.
+    has_skipped: bool,
+    /// Stored sizes of the versions from which on values are packed, from which on that lags, and from which on writes wait.
+    begin_bytes: u64,
+    lag_bytes: u64,
+    wait_bytes: u64,
+    /// Untried bytes above which values are packed whatever the memory.
+    plain_bytes_max: u64,
+    /// Size of all values that were tried alone, and the part of it that was saved.
+    tried_bytes: u64,
+    saved_bytes: u64,
+}
+
+impl Default for Cold {
+    fn default() -> Cold {
+        Cold {
+            next: Revision::default(),
+            pass: None,
+            has_skipped: false,
+            begin_bytes: u64::MAX,
+            lag_bytes: u64::MAX,
+            wait_bytes: u64::MAX,
+            plain_bytes_max: u64::MAX,
+            tried_bytes: 0,
+            saved_bytes: 0,
+        }
+    }
+}
+
+impl Cold {
+    pub(super) fn note_attempt(&mut self, size_bytes: u64, saved_bytes: u64) {
+        self.tried_bytes += size_bytes;
+        self.saved_bytes += saved_bytes;
+    }
+
+    /// Returns whether to try a value. A snapshot may hold it for long, and then a packed copy would only add memory.
+    pub(super) fn wants(&mut self, record: &Record, has_snapshots: bool) -> bool {
+        let is_untried = record.untried_bytes() > 0;
+        let is_held = is_untried && has_snapshots && record.is_shared();
+        self.has_skipped |= is_held;
+        is_untried && !is_held
+    }
+
+    /// Notes that a load has added a key after all others, with a value from before `floor`.
+    pub(super) fn note_base(&mut self, key: &[u8], floor: Revision) {
+        self.pass.get_or_insert_with(|| Pass::new(key, Some(floor)));
+    }
+
+    /// Begins again with the oldest value.
+    pub(super) fn rewind(&mut self) {
+        (self.next, self.pass, self.has_skipped) = (Revision::default(), None, false);
+    }
+}
+
+impl Keyspace {
+    /// Takes a measurement, by which cold values are packed from now on. The feature level must allow that.
+    pub fn note_memory(&mut self, memory: MemoryUse) {
+        let (stored_bytes, unripe) = (self.versions_stored_bytes(), self.first_unripe());
+        let budget = memory.budget_bytes;
+        let full_bytes = budget.saturating_sub(memory.used_bytes.saturating_sub(stored_bytes));
+        let cold = &mut self.packing.cold;
+        [cold.begin_bytes, cold.lag_bytes, cold.wait_bytes] = [
+            budget / COLD_ROOM_DIVISOR,
+            budget / COLD_LAG_DIVISOR,
+            (budget / COLD_WAIT_DIVISOR).min(ENTRY_SIZE_BYTES_MAX),
+        ]
+        .map(|room| full_bytes.saturating_sub(room));
+        if self.packing.untried_bytes == 0 {
+            (cold.next, cold.pass) = (cold.next.max(unripe), None);
+        } else if cold.has_skipped && self.snapshots.is_empty() {
+            cold.rewind();
+        }
+    }
+
+    /// Packs cold values also whenever the untried ones exceed this size. The feature level must allow that.
+    pub fn limit_plain(&mut self, size_bytes_max: u64) {
+        self.packing.cold.plain_bytes_max = size_bytes_max;
+    }
+
+    /// Returns an estimate of the memory that packing can still free.
+    #[must_use]
+    pub fn packable_away_bytes(&self) -> u64 {
+        let cold = &self.packing.cold;
+        let saved = u128::from(self.packing.untried_bytes) * u128::from(cold.saved_bytes);
+        (saved / u128::from(cold.tried_bytes.max(1))) as u64
+    }
+
+    /// Returns whether the budget is nearly exhausted, and packing has values to try now.
+    #[inline]
+    #[must_use]
+    pub fn awaits_packing(&self) -> bool {
+        self.is_above(self.packing.cold.wait_bytes) && self.has_cold_work()
+    }
+
+    /// Returns whether the budget is nearly exhausted, and a commit may give packing more values to try.
+    #[inline]
+    #[must_use]
+    pub fn awaits_ripe_values(&self) -> bool {
+        self.is_above(self.packing.cold.wait_bytes) && self.ripe_revision() < self.head_revision()
+    }
+
+    #[inline]
+    pub(super) fn has_cold_work(&self) -> bool {
+        self.is_short() && self.can_reach_cold_values()
+    }
+
+    #[inline]
+    pub(super) fn cold_work_lags(&self) -> bool {
+        self.is_above(self.packing.cold.lag_bytes) && self.has_cold_work()
+    }
+
+    /// Packs cold values for the rest of the slice, as far as the memory needs it.
+    pub(super) fn pack_cold(&mut self, steps: &mut Steps) {
+        while !steps.spent() && self.has_cold_work() {
+            let (next, listed) = (self.packing.cold.next, self.first_listed());
+            if let Some(pass) = self.packing.cold.pass.take() {
+                let before = pass.before.expect("a cold pass has an end");
+                match self.continue_pass(pass, steps) {
+                    None => self.packing.cold.next = before,
+                    rest => self.packing.cold.pass = rest,
+                }
+            } else if next < listed {
+                let count = self.keys.held_count() as i64 / PASS_KEYS_PER_REVISION;
+                let before = match listed.main - next.main > count + 1 {
+                    true => Revision {
+                        main: next.main.midpoint(listed.main),
+                        sub: 0,
+                    },
+                    false => listed,
+                };
+                self.packing.cold.pass = Some(Pass::new(&[], Some(before)));
+            } else {
+                self.packing.cold.next = self.pack_changes(next, steps);
+            }
+        }
+    }
+
+    /// Tries the values of the history from a revision on. Returns the revision at which to continue.
+    fn pack_changes(&mut self, from: Revision, steps: &mut Steps) -> Revision {
+        let (ripe, has_snapshots) = (self.ripe_revision(), !self.snapshots.is_empty());
+        let mut place = self.history.seek(from);
+        while let Some((revision, key)) =
+            self.history.change(place).filter(|(at, _)| at.main <= ripe)
+        {
+            if !(self.is_short() && steps.take_many(HISTORY_STEPS)) {
+                return revision;
+            }
+            self.prefetch_written(place);
+            self.keys.update(key.bytes(), |versions| {
+                // Below the floor, a sweep may have freed it.
+                let record = versions.held().written_at(revision);
+                let packing = &mut self.packing;
+                if record.is_some_and(|record| packing.cold.wants(record, has_snapshots)) {
+                    let is_packed =
+                        packing.pack_version((key, versions), (revision, ripe), &self.codec, steps);
+                    self.tally.packed += u64::from(is_packed);
+                }
+            });
+            place += 1;
+        }
+        self.first_unripe()
+    }
+
+    #[inline]
+    fn is_short(&self) -> bool {
+        let cold = &self.packing.cold;
+        self.is_above(cold.begin_bytes) || self.packing.untried_bytes > cold.plain_bytes_max
+    }
+
+    /// Returns whether there are untried values, and the versions have this stored size.
+    #[inline]
+    fn is_above(&self, stored_bytes: u64) -> bool {
+        self.versions_stored_bytes() >= stored_bytes && self.packing.untried_bytes > 0
+    }
+
+    #[cold]
+    fn can_reach_cold_values(&self) -> bool {
+        let Cold { next, pass, .. } = &self.packing.cold;
+        let is_worth_a_pass =
+            self.packing.untried_bytes >= self.keys.held_count() as u64 * PASS_BYTES_PER_KEY;
+        pass.is_some()
+            || *next < self.first_unripe() && (*next >= self.first_listed() || is_worth_a_pass)
+    }
+
+    #[inline]
+    fn versions_stored_bytes(&self) -> u64 {
+        self.size_bytes - self.packing.packed_away_bytes
+    }
+
+    fn first_unripe(&self) -> Revision {
+        Revision {
+            main: self.ripe_revision() + 1,
+            sub: 0,
+        }
+    }
+
+    /// Returns the revision from which on the history lists all ripe versions.
+    fn first_listed(&self) -> Revision {
+        let (first, unripe) = (
+            self.history.change(self.history.front()),
+            self.first_unripe(),
+        );
+        first.map_or(unripe, |(revision, _)| revision.min(unripe))
+    }
+}
