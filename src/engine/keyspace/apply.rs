@@ -488,7 +488,9 @@ impl ApplyJob {
         });
         keyspace.size_bytes +=
             value_bytes + VERSION_OVERHEAD_BYTES + if pushed.is_new { key_bytes(key) } else { 0 };
-        keyspace.packing.untried_bytes += packable_bytes(value_bytes as usize);
+        keyspace
+            .packing
+            .add_untried(at.main, packable_bytes(value_bytes as usize));
         keyspace.tally.puts += 1;
         keyspace.tally.put_bytes += key.len() as u64 + value_bytes;
         keyspace.tally.value_bytes += value_bytes;
@@ -524,7 +526,9 @@ impl ApplyJob {
                 };
                 self.put(keyspace, put, steps, |_| record);
                 let (_, key) = keyspace.history.newest().expect("the put is a change");
-                keyspace.packing.note_update(key.clone(), at, previous);
+                keyspace
+                    .packing
+                    .note_update(key.clone(), at, previous, true);
                 return true;
             }
             (self.active, self.sub) = (Active::Undo(TruncateJob::to_head(keyspace)), 0);

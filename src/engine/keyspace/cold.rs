@@ -1,12 +1,7 @@
 //! Cold values: when memory gets short, plain values are packed, those written longest ago first.
 //!
-//! ```text
-//! revisions   tried | next      compacted | in the history      | ripe
-//!                   | passes over the keys | one change at a time |
-//! ```
-//!
-//! A compaction takes away the order of the values below its floor. So each pass over the keys takes the older half of
-//! the revisions that are left there.
+//! The history lists the versions in that order, and is walked change by change. A compaction takes away the order of the
+//! values below its floor. So passes over the keys find those first, and each takes the older half of their revisions.
 
 use super::Keyspace;
 use super::packing::Pass;
@@ -37,10 +32,12 @@ pub(super) struct Cold {
     next: Revision,
     pass: Option<Pass>,
     /// Whether a value was left plain because a snapshot may hold it.
-    has_skipped: bool,
-    /// Stored sizes of the versions from which on values are packed, from which on that lags, and from which on writes wait.
+    pub(super) has_skipped: bool,
+    /// Stored size of the versions at which packing begins.
     begin_bytes: u64,
+    /// Stored size at which packing takes most of each turn.
     lag_bytes: u64,
+    /// Stored size at which writes wait for packing.
     wait_bytes: u64,
     /// Untried bytes above which values are packed whatever the memory.
     plain_bytes_max: u64,
@@ -105,8 +102,6 @@ impl Keyspace {
         .map(|room| full_bytes.saturating_sub(room));
         if self.packing.untried_bytes == 0 {
             (cold.next, cold.pass) = (cold.next.max(unripe), None);
-        } else if cold.has_skipped && self.snapshots.is_empty() {
-            cold.rewind();
         }
     }
 
@@ -117,7 +112,7 @@ impl Keyspace {
 
     /// Returns an estimate of the memory that packing can still free.
     #[must_use]
-    pub fn packable_away_bytes(&self) -> u64 {
+    pub fn freeable_bytes(&self) -> u64 {
         let cold = &self.packing.cold;
         let saved = u128::from(self.packing.untried_bytes) * u128::from(cold.saved_bytes);
         (saved / u128::from(cold.tried_bytes.max(1))) as u64
@@ -134,7 +129,8 @@ impl Keyspace {
     #[inline]
     #[must_use]
     pub fn awaits_ripe_values(&self) -> bool {
-        self.is_above(self.packing.cold.wait_bytes) && self.ripe_revision() < self.head_revision()
+        self.is_above(self.packing.cold.wait_bytes)
+            && self.ripe_revision() < self.packing.last_untried.min(self.head_revision())
     }
 
     #[inline]

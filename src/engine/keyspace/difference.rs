@@ -264,7 +264,7 @@ impl Attempts {
         skips > 0
     }
 
-    fn note(&mut self, is_hit: bool) {
+    pub(super) fn note(&mut self, is_hit: bool) {
         self.misses = if is_hit {
             0
         } else {

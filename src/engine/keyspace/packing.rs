@@ -46,6 +46,8 @@ pub(super) struct Packing {
     /// Sums of [`Record::packed_away_bytes`] and of [`Record::untried_bytes`] over the keyspace.
     pub(super) packed_away_bytes: u64,
     pub(super) untried_bytes: u64,
+    /// Main revision of the last untried value that was added.
+    pub(super) last_untried: i64,
     /// Stored size of all values that packed ones have replaced.
     pub(super) replaced_bytes: u64,
 }
@@ -57,6 +59,8 @@ struct Update {
     /// Revision and size of the version before.
     previous: Revision,
     size_bytes: u32,
+    /// Whether the log has shown that the two versions are alike.
+    is_logged: bool,
 }
 
 /// Walk in the order of the keys, which tries plain values.
@@ -85,12 +89,13 @@ impl Pass {
 }
 
 impl Packing {
-    /// Notes that the version at `revision` is likely an edit of `previous`.
+    /// Notes that the version at `revision` follows `previous`, and whether it was logged as their difference.
     pub(super) fn note_update(
         &mut self,
         key: Key,
         revision: Revision,
         (previous, size_bytes): (Revision, usize),
+        is_logged: bool,
     ) {
         let size_bytes = size_bytes as u32;
         self.waiting_bytes += u64::from(size_bytes);
@@ -99,6 +104,7 @@ impl Packing {
             revision,
             previous,
             size_bytes,
+            is_logged,
         });
     }
 
@@ -121,7 +127,15 @@ impl Packing {
     #[inline]
     pub(super) fn add(&mut self, record: &Record) {
         self.packed_away_bytes += record.packed_away_bytes();
-        self.untried_bytes += record.untried_bytes();
+        self.add_untried(record.main(), record.untried_bytes());
+    }
+
+    /// Accounts for a new plain value by its [`packable_bytes`].
+    #[inline]
+    pub(super) fn add_untried(&mut self, main: i64, size_bytes: u64) {
+        if size_bytes > 0 {
+            (self.untried_bytes, self.last_untried) = (self.untried_bytes + size_bytes, main);
+        }
     }
 
     /// Accounts for a version that the keyspace loses.
@@ -247,6 +261,13 @@ impl Keyspace {
             let packing = &mut self.packing;
             let update = packing.updates.pop_front().expect("it is ripe");
             packing.waiting_bytes -= u64::from(update.size_bytes);
+            if update.is_logged {
+                packing
+                    .attempts
+                    .differences
+                    .of(update.key.bytes())
+                    .note(true);
+            }
             self.keys.update(update.key.bytes(), |versions| {
                 let (place, at) = ((&update.key, versions), (update.previous, ripe));
                 self.tally.packed += u64::from(packing.pack_version(place, at, &self.codec, steps));

@@ -36,7 +36,7 @@ struct Progress {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotEnded {
     #[error(
-        "the snapshot was ended, because writes need the memory of the compacted versions that it keeps. Save it again \
+        "the snapshot was ended, because writes need the memory of the versions that it keeps. Save it again \
          with a faster client or at a time of fewer writes, or raise --memory-budget-bytes"
     )]
     Budget = 1,
@@ -211,15 +211,22 @@ impl Keyspace {
             }
             !is_gone
         });
+        if self.snapshots.is_empty() && self.packing.cold.has_skipped {
+            self.packing.cold.rewind();
+        }
         has_more
     }
 
-    /// Charges a wait of writes to each snapshot that retains more than `allowed_bytes`. Ends it if its client has stalled,
-    /// or if writes have waited enough. Returns whether any of them goes on.
+    /// Charges a wait of writes to each snapshot that retains more than `allowed_bytes`, or to all if they keep values from
+    /// being packed. Ends it if its client has stalled, or if writes have waited enough. Returns whether any of them goes on.
     pub(crate) fn wait_for_snapshots(&mut self, allowed_bytes: u64, waited: Duration) -> bool {
-        let mut goes_on = false;
+        let (mut goes_on, holds_plain) = (
+            false,
+            self.packing.cold.has_skipped && self.packing.untried_bytes > allowed_bytes,
+        );
         for open in &mut self.snapshots.open {
-            if open.retained_bytes <= allowed_bytes || open.handle.ended().is_some() {
+            if open.retained_bytes <= allowed_bytes && !holds_plain || open.handle.ended().is_some()
+            {
                 continue;
             }
             open.waited += waited;

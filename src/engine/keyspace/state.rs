@@ -574,7 +574,7 @@ impl StateBuilder {
         if let Some(previous) = previous.filter(|(_, size)| packable_bytes(*size) > 0) {
             keyspace
                 .packing
-                .note_update(pushed.key.clone(), found, previous);
+                .note_update(pushed.key.clone(), found, previous, false);
         }
         let main = found.main.max(first_change(self.mark.floor));
         // Packing takes the revisions that are whole.

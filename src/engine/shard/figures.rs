@@ -41,6 +41,8 @@ pub struct Figures {
     pub tally: Tally,
     /// Size of the keyspace with packed values at their stored size.
     pub stored_bytes: u64,
+    /// Estimate of the memory that packing can still free.
+    pub freeable_bytes: u64,
     /// Writes that wait for their entry, and entries that wait for their commit.
     pub pending_writes: u64,
     pub pending_requests: u64,
@@ -75,7 +77,7 @@ impl Figures {
             .saturating_sub(self.memory_used_bytes);
         let size_bytes = self.status.db_size_bytes.unsigned_abs();
         let quota_bytes = self.status.db_size_quota_bytes.unsigned_abs();
-        quota_bytes.min(size_bytes.saturating_add(room_bytes))
+        quota_bytes.min(room_bytes.saturating_add(size_bytes + self.freeable_bytes))
     }
 }
 
@@ -99,6 +101,7 @@ impl Shard {
             heap_hole_bytes: self.state.heap.usage.hole_bytes,
             tally: keyspace.tally(),
             stored_bytes: keyspace.stored_bytes(),
+            freeable_bytes: keyspace.freeable_bytes(),
             pending_writes: self.requests.writes.len() as u64
                 + last.saturating_sub(self.raft.commit().0),
             pending_requests: self.requests.pending.len() as u64,

@@ -92,7 +92,7 @@ pub struct Settings {
     pub quota_bytes: Option<u64>,
     /// Memory the process may use, in bytes; above it writes that grow the keyspace are refused.
     pub memory_budget_bytes: u64,
-    /// See [`Keyspace::limit_plain`](crate::keyspace::Keyspace::limit_plain). A server packs by its budget alone.
+    /// See [`Keyspace::limit_plain`](crate::keyspace::Keyspace::limit_plain). For the simulator: a server packs by its budget alone.
     pub plain_bytes_max: u64,
     /// `--max-write-keys`.
     pub write_keys_max: usize,

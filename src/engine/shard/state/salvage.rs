@@ -443,7 +443,12 @@ impl Salvage {
         let (key, lease) = (&difference.key[..], LeaseId(difference.lease.to_native()));
         let rebuild = |base: &StateVersion<'_>| difference.rebuild(base.value, self.values.codec());
         let held = self.keys.get(key);
-        if let Some(value) = held.and_then(|live| self.values.show(key, live, rebuild)) {
+        let rebuilt = match held {
+            Some(live) => self.values.show(key, live, rebuild),
+            // A value that compresses by itself may not refer to its base.
+            None => difference.rebuild(&[], self.values.codec()),
+        };
+        if let Some(value) = rebuilt {
             return self.put(key, &value, lease, revision);
         }
         // The old value keeps its own revision, so that a compare with the lost one fails. The old lease may end.

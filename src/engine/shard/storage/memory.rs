@@ -103,11 +103,12 @@ impl Shard {
             .settings
             .memory_budget_bytes
             .saturating_sub(other_bytes);
-        room_bytes.saturating_add(packed_away_bytes + keyspace.packable_away_bytes())
+        room_bytes.saturating_add(packed_away_bytes + keyspace.freeable_bytes())
     }
 
     /// Tells the keyspace how much to pack, if the feature level allows that.
     pub(in crate::shard) fn plan_packing(&mut self) {
+        self.measure_for_reader();
         if self.state.may_pack() {
             let memory = MemoryUse {
                 used_bytes: self.memory_used_bytes(),
@@ -225,7 +226,8 @@ impl Shard {
         Err(Refusal::NoSpace)
     }
 
-    /// Holds writes while the versions that snapshots retain fill the budget, and ends those snapshots after a short wait.
+    /// Holds writes while the budget is full of versions that snapshots retain or keep from being packed. Ends those
+    /// snapshots after a short wait.
     #[cold]
     pub(in crate::shard) fn limit_snapshots(&mut self, now: Instant) {
         let budget_bytes = self.settings.memory_budget_bytes;

@@ -94,9 +94,10 @@ fn vain_attempts_end() {
     pack_all(rig);
     assert_eq!(forms(&mut rig.keyspace), "ppa");
     write(rig, 3, b"small");
+    assert!(!rig.keyspace.awaits_ripe_values());
     compact(rig);
-    assert!(!rig.keyspace.has_packing() && !rig.keyspace.awaits_ripe_values());
-    assert_eq!(rig.keyspace.packable_away_bytes(), 0);
+    assert!(!rig.keyspace.has_packing());
+    assert_eq!(rig.keyspace.freeable_bytes(), 0);
 }
 
 /// Goal: a cold value becomes a difference when it is updated, and is a base for the log.
@@ -130,7 +131,6 @@ fn held_by_a_snapshot() {
     assert_eq!(forms(&mut rig.keyspace), "pppp");
     drop((scope, scan, batch));
     rig.keyspace.release_retained(&mut Steps::new(1_000));
-    allow(rig, 0);
     pack_all(rig);
     assert_eq!(forms(&mut rig.keyspace), "aaaa");
 }

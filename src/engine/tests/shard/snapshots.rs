@@ -34,7 +34,14 @@ fn begin(driver: &mut Driver) -> Box<BackupSource> {
 }
 
 fn read(driver: &mut Driver, source: &BackupSource) -> Result<Versions, Refusal> {
-    let (mut scan, mut versions) = (source.scan.clone(), Versions::new());
+    let codec = Codec::default();
+    let show =
+        |held: &HeldVersion| held.show(&codec, |version| (version.revision, version.value[0]));
+    Ok(hold(driver, source)?.iter().map(show).collect())
+}
+
+fn hold(driver: &mut Driver, source: &BackupSource) -> Result<Vec<HeldVersion>, Refusal> {
+    let (mut scan, mut versions) = (source.scan.clone(), Vec::new());
     while !scan.is_done() {
         let leg = driver.call(ReadRequest::Versions(ScanRequest::Snapshot(scan)).into());
         let Response::Versions(leg) = leg.1? else {
@@ -43,10 +50,7 @@ fn read(driver: &mut Driver, source: &BackupSource) -> Result<Versions, Refusal>
         let ScanResponse::Snapshot(batch, rest) = *leg else {
             panic!("{leg:?}");
         };
-        let codec = Codec::default();
-        let show =
-            |held: &HeldVersion| held.show(&codec, |version| (version.revision, version.value[0]));
-        versions.extend(batch.versions.iter().map(show));
+        versions.extend(batch.versions);
         scan = rest;
     }
     Ok(versions)
@@ -76,7 +80,7 @@ fn write(driver: &mut Driver, count: usize, byte: u8) {
 
 fn measure(driver: &mut Driver) {
     let keyspace = driver.shard.keyspace();
-    driver.memory_used_bytes = keyspace.size_bytes() + keyspace.retained_bytes();
+    driver.memory_used_bytes = keyspace.stored_bytes() + keyspace.retained_bytes();
     driver.tick();
 }
 
@@ -298,4 +302,24 @@ fn users_are_those_of_the_keys() {
     };
     assert_eq!(second.scope.mark.revision, revision + 1);
     assert_eq!(second.auth.roles().len(), 1);
+}
+
+/// Goal: a stalled client that keeps documents from being packed costs no put.
+#[test]
+fn stalled_client_yields_to_packing() {
+    let mut driver = start(|settings| settings.memory_budget_bytes = LIMIT_BYTES);
+    let mut stalled = None;
+    for number in 0..250 {
+        if number == 70 {
+            let source = begin(&mut driver);
+            source.scope.handle.note_stall(true);
+            stalled = Some((hold(&mut driver, &source).unwrap(), source));
+        }
+        let text = Vec::from_iter(value(0).iter().map(|byte| byte % 4));
+        let written = driver.call(put(&number.to_string(), text));
+        assert!(written.1.is_ok(), "key {number}: {written:?}");
+        measure(&mut driver);
+        stalled.take_if(|(_, source)| source.scope.handle.ended().is_some());
+    }
+    assert!(stalled.is_none());
 }

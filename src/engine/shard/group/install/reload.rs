@@ -72,14 +72,29 @@ impl Shard {
 
     /// Returns a reader whose state fits into the budget in the place of the present one. The leader may have more memory.
     pub(super) fn checkpoint_reader(&self) -> Box<Reader> {
+        let mut reader = Reader::new(self.settings.identity.cluster, self.settings.shard);
+        reader.note_memory(self.memory_without_keyspace());
+        Box::new(reader)
+    }
+
+    /// Gives that reader a new measurement. Other shards may be receiving checkpoints too.
+    pub(in crate::shard) fn measure_for_reader(&mut self) {
+        let memory = self.memory_without_keyspace();
+        if let Some(receiving) = &mut self.storage.checkpoints.incoming.receiving {
+            let reloading = receiving.reload.as_mut().map(|reload| &mut reload.reader);
+            if let Some(reader) = reloading.or(receiving.reader.as_mut()) {
+                reader.note_memory(memory);
+            }
+        }
+    }
+
+    fn memory_without_keyspace(&self) -> MemoryUse {
         let keyspace = &self.state.keyspace;
         let used_bytes = self.storage.memory.allocated_bytes(keyspace);
-        let mut reader = Reader::new(self.settings.identity.cluster, self.settings.shard);
-        reader.note_memory(MemoryUse {
+        MemoryUse {
             used_bytes: used_bytes.saturating_sub(keyspace.stored_bytes()),
             budget_bytes: self.settings.memory_budget_bytes,
-        });
-        Box::new(reader)
+        }
     }
 
     /// Drops the old keys, once no entry is left to apply to them.
