@@ -234,8 +234,9 @@ impl Cluster {
             Some(level) => self.store_level(number, level)?,
             None => true,
         };
+        let admission = effects.admission.take();
         if let Some(process) = &mut self.members[number].process {
-            if let Some(admission) = effects.admission.take() {
+            if let Some(admission) = admission {
                 process.admission = admission;
             }
             if self
