@@ -91,7 +91,7 @@ impl Shard {
         // What a checkpoint keeps from being freed grows with every write.
         let is_awaited = self.state.keyspace.changes_pinned() > RECLAIM_UNPAID_CHANGES_MAX
             && checkpoints.is_pinned_lowest(&mut self.state.keyspace);
-        let checkpoint_steps = if is_awaited {
+        let checkpoint_steps = if is_awaited || checkpoints.is_outrun(&self.state.keyspace) {
             SLICE_AWAITED_CHECKPOINT_STEPS
         } else {
             SLICE_CHECKPOINT_STEPS

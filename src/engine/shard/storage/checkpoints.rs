@@ -132,6 +132,12 @@ pub(crate) struct LogPosition {
     next_segment: SegmentSequence,
 }
 
+impl LogPosition {
+    fn saved_since(&self, keyspace: &Keyspace) -> u64 {
+        keyspace.tally().saved_bytes - self.saved_bytes
+    }
+}
+
 struct Writing {
     writer: Writer,
     began: LogPosition,
@@ -221,6 +227,21 @@ impl Checkpoints {
     pub(crate) fn is_pinned_lowest(&self, keyspace: &mut Keyspace) -> bool {
         let writing = self.writing.as_ref();
         writing.is_some_and(|writing| writing.writer.is_pinned_lowest(keyspace))
+    }
+
+    /// Returns whether writes are outrunning the one that is being taken, so that a replay would grow without a limit.
+    pub(crate) fn is_outrun(&self, keyspace: &Keyspace) -> bool {
+        let writing = self.writing.as_ref();
+        writing.is_some_and(|writing| {
+            2 * writing.began.saved_since(keyspace) >= self.replay_bytes_max()
+        })
+    }
+
+    /// Returns the bytes that differences may save before a checkpoint is due. A longer log does not raise this, because
+    /// they take more time to replay than to read.
+    fn replay_bytes_max(&self) -> u64 {
+        let last_bytes = self.last.map_or(0, |last| last.size_bytes);
+        self.limits.payload_bytes_min.max(last_bytes)
     }
 
     /// The oldest block handed out is written.
@@ -361,12 +382,7 @@ impl Shard {
     }
 
     fn checkpoint_is_due(&self) -> bool {
-        let Checkpoints {
-            limits,
-            last,
-            last_began,
-            ..
-        } = &self.storage.checkpoints;
+        let last_began = &self.storage.checkpoints.last_began;
         let idle = self.storage.checkpoints.may_begin()
             && !self.storage.checkpoints.to_mark
             && self.storage.checkpoints.mark.is_none()
@@ -383,12 +399,10 @@ impl Shard {
             .wants_checkpoint(self.checkpoint_to_send())
             && index >= self.storage.checkpoints.log_unreadable;
         // The work of a replay, which its differences do not reduce.
-        let payload = self.storage.log.entry_bytes() - last_began.entry_bytes
-            + (self.state.keyspace.tally().saved_bytes - last_began.saved_bytes);
-        let payload_min = limits
-            .payload_bytes_min
-            .max(last.map_or(0, |last| last.size_bytes))
-            .max(self.storage.log_allowance_bytes());
+        let saved = last_began.saved_since(&self.state.keyspace);
+        let payload = self.storage.log.entry_bytes() - last_began.entry_bytes + saved;
+        let replay_max = self.storage.checkpoints.replay_bytes_max();
+        let payload_min = replay_max.max(self.storage.log_allowance_bytes());
         // Without a segment more than at the last one, another would free nothing.
         let log_is_long = self.storage.log.log_size_bytes() >= self.storage.log_bytes_max()
             && self.storage.log.next_segment() > last_began.next_segment;
@@ -404,7 +418,7 @@ impl Shard {
             || self.wants_backup()
             || self.storage.frees_memory(index, state)
             || self.storage.needs_checkpoint(index);
-        (payload >= payload_min || log_is_long || wanted) && together
+        (payload >= payload_min || saved >= replay_max || log_is_long || wanted) && together
     }
 
     /// The newest checkpoint, if it can be sent.

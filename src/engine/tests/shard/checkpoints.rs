@@ -317,6 +317,27 @@ fn checkpoints_grow_with_the_log() {
     assert!((10..=14).contains(&longest(true, 30)));
 }
 
+/// Goal: however much room the disk has, a checkpoint is due when differences have saved the size of the last one.
+#[test]
+fn differences_do_not_lengthen_the_replay() {
+    const KEYS: usize = 30;
+    let mut driver = Driver::start(Disk::default(), small());
+    driver.shard.set_log_room(u64::MAX);
+    driver.tick();
+    (0..KEYS).for_each(|key| write(&mut driver, &key.to_string(), VALUE_BYTES));
+    let mut value = random_value(VALUE_BYTES);
+    assert!(driver.call(put("0", value.clone())).1.is_ok());
+    compact(&mut driver);
+    assert!(driver.call(LocalRequest::Checkpoint.into()).1.is_ok());
+    let last = driver.shard.last_checkpoint();
+    let mut count = 0;
+    while driver.shard.last_checkpoint() == last {
+        (value[0], count) = (count as u8, count + 1);
+        assert!(driver.call(put("0", value.clone())).1.is_ok());
+    }
+    assert!((KEYS..KEYS + 5).contains(&count), "{count}");
+}
+
 /// Goal: a small state in memory has two segments, the spare included, and takes one checkpoint for each.
 #[test]
 fn a_log_in_memory() {
