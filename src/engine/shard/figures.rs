@@ -2,9 +2,13 @@
 
 use super::Shard;
 use super::event::Status;
+use super::view::STORE_FIXED_BYTES;
 use crate::base::timeouts::TimeoutStatus;
 use crate::base::{FeatureLevel, MemberId};
 use crate::keyspace::Tally;
+
+/// Most that further values are expected to gain by packing. A load that trusts the limit may bring random ones.
+const EXPECTED_GAIN_MAX: f64 = 4.0;
 
 /// Events since the start.
 #[derive(Clone, Copy, Debug, Default)]
@@ -69,7 +73,8 @@ pub struct Figures {
 }
 
 impl Figures {
-    /// Returns the size that the keyspace can reach here: the quota, or less if the memory budget ends before it.
+    /// Returns the size that the keyspace can reach here: the quota, or less if the memory budget ends before it. Further
+    /// values are expected to pack like the present ones, so that the size as a share of this tells how full the memory is.
     #[must_use]
     pub fn size_bytes_max(&self) -> u64 {
         let room_bytes = self
@@ -77,7 +82,10 @@ impl Figures {
             .saturating_sub(self.memory_used_bytes);
         let size_bytes = self.status.db_size_bytes.unsigned_abs();
         let quota_bytes = self.status.db_size_quota_bytes.unsigned_abs();
-        quota_bytes.min(room_bytes.saturating_add(size_bytes + self.freeable_bytes))
+        let gain = (size_bytes as f64 / (STORE_FIXED_BYTES + self.stored_bytes) as f64)
+            .min(EXPECTED_GAIN_MAX);
+        let room_bytes = room_bytes.saturating_add(self.freeable_bytes) as f64 * gain;
+        quota_bytes.min(size_bytes.saturating_add(room_bytes as u64))
     }
 }
 

@@ -21,7 +21,7 @@ use crate::wal::Appender;
 /// Bytes that a store without keys has on disk, a page each: the member's identity, the members it knows,
 /// the segment's header and the copy of it, the first commit and its seal. Part of every size that clients
 /// see, so that etcdctl, which divides by it, never finds zero.
-const STORE_FIXED_BYTES: u64 = 6 * PAGE_SIZE_BYTES;
+pub(super) const STORE_FIXED_BYTES: u64 = 6 * PAGE_SIZE_BYTES;
 
 impl Shard {
     /// Whether [`Event::Continue`](super::event::Event::Continue) would get something done.
