@@ -171,7 +171,7 @@ pub const WATCH_ROUND_PAUSE: Duration = Duration::from_millis(1);
 pub const WATCH_SLICE_EVENTS_MAX: usize = 4_096;
 /// Watches of one core that get events or notifications, or are removed, without such a pause.
 pub const WATCH_SLICE_WATCHES_MAX: usize = 4_096;
-/// Events of one revision for all watches of a core, soft by one change. With more, each watch reads them from the shard.
+/// Events of one revision for all watches of a core, soft by one change. With more, these watches read them from the shard.
 pub const WATCH_ROUND_EVENTS_MAX: usize = 1 << 18;
 /// Least number of watches of a key on one core for which its writers wait during a backlog of events.
 pub const WATCH_FAN_OUT_MIN: usize = 8;

@@ -10,14 +10,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_engine::base::limits::CHANGES_BYTES_MAX;
 use kontiki_engine::keyspace::compact::Pin;
-use kontiki_engine::keyspace::events::{Event, EventsCompacted};
+use kontiki_engine::keyspace::events::{ChangedKeys, Event, EventsCompacted};
 use kontiki_engine::keyspace::request::KeyRange;
 use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::shard::Shard;
 use kontiki_engine::shard::event::{
     Answer, Caller, ChangesRequest, ClientRequest, Event as ShardEvent, Response, Ticket,
 };
-use kontiki_engine::shard::feed::{Batch, Feed};
+use kontiki_engine::shard::feed::{Batch, Feed, KeyPosition};
 use kontiki_engine::shard::watch::{Delivery, State, WatchCursor};
 
 use super::checker::Verdict;
@@ -104,6 +104,7 @@ pub(super) struct Hub {
     wants_previous: bool,
     /// Live watches have all changes below this revision.
     position: i64,
+    keys: KeyPosition,
     /// Newest revision that the shard has told.
     revision: i64,
     /// Watches with a question for the shard.
@@ -246,9 +247,8 @@ impl Hub {
         match taken {
             Ok(()) => {
                 let revision = answer.header.revision;
-                let state = watch
-                    .cursor
-                    .go_on(revision, self.position, client.is_slow());
+                let position = self.keys.joins_at(self.position);
+                let state = watch.cursor.go_on(revision, position, client.is_slow());
                 match state {
                     State::Reading => self.asking.push(number),
                     State::Live => watch.pin = None,
@@ -265,7 +265,10 @@ impl Hub {
     /// Hands a batch to the live watches. Returns how many had missed one before.
     fn take_batch(&mut self, batch: &Batch, clients: &mut [Client]) -> u64 {
         self.revision = self.revision.max(batch.header.revision);
-        let position = self.position;
+        let (position, gap_end) = (self.position, self.keys.gap_end(batch));
+        if let Some(keys) = &batch.keys {
+            self.keys.take(batch.from, keys);
+        }
         let mut missed = 0;
         for (&number, watch) in &mut self.watches {
             let Watch {
@@ -275,7 +278,9 @@ impl Hub {
                 ..
             } = watch;
             let client = &mut clients[*client];
-            if cursor.misses(batch.from, position) {
+            let mut keys = batch.keys.iter().flat_map(ChangedKeys::iter);
+            let has_key = keys.any(|key| client.watched.wants(key));
+            if cursor.misses(if has_key { batch.from + 1 } else { gap_end }, position) {
                 missed += 1;
                 pin.clone_from(&batch.pin);
                 cursor.leave(position);
@@ -302,7 +307,7 @@ impl Hub {
             let events = events.cloned().collect();
             client.send(cursor, events);
         }
-        self.position = position.max(batch.next);
+        self.position = position.max(gap_end).max(batch.next);
         missed
     }
 
@@ -348,7 +353,13 @@ impl Cluster {
         let Some(Process { shard, hub, .. }) = &mut self.members[number].process else {
             return;
         };
-        let mut steps = Steps::new(self.conditions.turn_steps);
+        // Short slices split the keys of a transaction into pieces.
+        let is_short = self.watchers.dice.below(4) == 0;
+        let mut steps = Steps::new(if is_short {
+            1
+        } else {
+            self.conditions.turn_steps
+        });
         hub.feed.batch_bytes_max = Some(2 * self.watchers.answer_bytes_max);
         if let Some(batch) = hub.feed.read(shard, hub.wants_previous, &mut steps) {
             let Watchers {
@@ -543,13 +554,23 @@ impl Cluster {
 
     /// Lets one client do something, or nothing.
     fn move_watcher(&mut self) {
-        let Watchers { dice, keys, .. } = &mut self.watchers;
+        let Watchers {
+            dice,
+            keys,
+            clients,
+            ..
+        } = &mut self.watchers;
         let client = dice.place(CLIENTS);
         match dice.below(12) {
             0..2 => self.close_watch(client),
             2 => {
                 let start = start(dice, self.history.floor(), self.history.model());
-                let watched = Watched::new(range(dice, *keys), dice.below(2) == 0, start);
+                // Watches of one range share their searches.
+                let range = match dice.below(2) {
+                    0 => clients[dice.place(CLIENTS)].watched.range().clone(),
+                    _ => range(dice, *keys),
+                };
+                let watched = Watched::new(range, dice.below(2) == 0, start);
                 self.close_watch(client);
                 self.watchers.clients[client].watched = watched;
             }

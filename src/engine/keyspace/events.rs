@@ -2,6 +2,7 @@
 //!
 //! Events are read in pages of a limited size. A reader walks the history until it has skipped more changes than its range
 //! has keys. It then merges the versions of those keys instead. So a page costs at most twice the cheaper of the two.
+//! The walk jumps over the stretches in which an earlier reader of its range has found nothing ([`Quiet`]).
 //!
 //! If the floor passes a reader, its page ends below the floor instead of skipping anything. For a reader with a [`Pin`],
 //! the floor stays at that pin. Such pins count as cursors, so the shard ends them when memory is short.
@@ -23,6 +24,8 @@ use super::steps::{COUNT_STEPS, SORT_STEPS, Steps};
 /// Memory of an event beside its keys and values.
 const EVENT_BYTES: usize = 224;
 const _: () = assert!(size_of::<Event>() <= EVENT_BYTES);
+/// Other changes and keys that a reader may visit before its search counts as long, beside two for each event.
+const SHORT_SEARCH_VISITS_MAX: usize = 16;
 
 /// One change of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,6 +66,70 @@ pub struct EventPage {
     pub next: Revision,
 }
 
+/// Stretches of the committed history without a change in one range: their ends by their starts. No two touch.
+#[derive(Debug, Default)]
+pub struct Quiet(BTreeMap<Revision, Revision>);
+
+impl Quiet {
+    /// Adds the stretches around the events of a page that began at `from`.
+    pub fn add(&mut self, from: Revision, page: &EventPage) {
+        let changes = || page.events.iter().map(|event| event.revision);
+        let starts = std::iter::once(from).chain(changes().map(after));
+        let stretches = starts.zip(changes().chain([page.next]));
+        for (mut start, mut end) in stretches.filter(|(start, end)| start < end) {
+            while let Some((&other, &other_end)) = self.0.range(..=end).next_back()
+                && other_end >= start
+            {
+                self.0.remove(&other);
+                (start, end) = (start.min(other), end.max(other_end));
+            }
+            self.0.insert(start, end);
+        }
+    }
+
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    fn end_of(&self, change: Revision) -> Option<Revision> {
+        let (_, &end) = self.0.range(..=change).next_back()?;
+        (change < end).then_some(end)
+    }
+}
+
+/// Keys of consecutive changes of one revision.
+#[derive(Debug, Default)]
+pub struct ChangedKeys {
+    /// Number of the revision's changes before these.
+    pub first_sub: u32,
+    bytes: Vec<u8>,
+    sizes: Vec<usize>,
+}
+
+impl ChangedKeys {
+    pub fn push(&mut self, key: &[u8]) {
+        self.bytes.extend_from_slice(key);
+        self.sizes.push(key.len());
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        let mut rest = &self.bytes[..];
+        let sizes = self.sizes.iter();
+        sizes.filter_map(move |size| rest.split_off(..*size))
+    }
+
+    /// Returns [`Self::first_sub`] of the keys that follow.
+    #[must_use]
+    pub fn next_sub(&self) -> u32 {
+        self.first_sub + self.sizes.len() as u32
+    }
+
+    pub(crate) fn size_bytes(&self) -> usize {
+        self.bytes.capacity() + self.sizes.capacity() * size_of::<usize>()
+    }
+}
+
 /// Reader of one page of events.
 #[derive(Debug)]
 pub struct EventReader {
@@ -78,6 +145,10 @@ pub struct EventReader {
     packer: Packer,
     /// Further changes of other keys that the walk through the history may skip. Counted at the first such change.
     skips: Option<usize>,
+    /// Skipped changes, and visited keys.
+    visits: usize,
+    /// Changes of the range that were found.
+    found: usize,
     /// Set once the walk through the history is given up.
     merge: Option<Merge>,
     pin: Option<Pin>,
@@ -113,6 +184,8 @@ impl EventReader {
             bytes: 0,
             packer: Packer::default(),
             skips: None,
+            visits: 0,
+            found: 0,
             merge: None,
             pin: None,
             floor: 0,
@@ -137,15 +210,30 @@ impl EventReader {
         self.next.main <= self.floor && self.next.main < self.events_floor(keyspace)
     }
 
+    /// Returns whether the search has cost much more than its events.
+    pub(crate) fn is_long(&self) -> bool {
+        self.visits > SHORT_SEARCH_VISITS_MAX + 2 * self.found
+    }
+
     /// Reads for what is left of the slice. Returns the page once it is full, or has all committed events.
     pub fn run(&mut self, keyspace: &Keyspace, steps: &mut Steps) -> Option<EventPage> {
+        self.run_past(&Quiet::default(), keyspace, steps)
+    }
+
+    /// Reads like [`Self::run`], but does not search the quiet stretches of its range.
+    pub fn run_past(
+        &mut self,
+        quiet: &Quiet,
+        keyspace: &Keyspace,
+        steps: &mut Steps,
+    ) -> Option<EventPage> {
         self.floor = keyspace.floor_for(self.pin.as_ref());
         if self.lacks_events(keyspace) {
             // The rest of this revision is gone.
             self.end_before(self.next.main);
             return Some(self.page());
         }
-        let is_complete = self.merge.is_none() && self.walk_history(keyspace, steps)
+        let is_complete = self.merge.is_none() && self.walk_history(quiet, keyspace, steps)
             || self.visit_keys(keyspace, steps) && self.merge_versions(keyspace, steps);
         is_complete.then(|| self.page())
     }
@@ -172,7 +260,7 @@ impl EventReader {
     }
 
     /// Returns whether the page is complete.
-    fn walk_history(&mut self, keyspace: &Keyspace, steps: &mut Steps) -> bool {
+    fn walk_history(&mut self, quiet: &Quiet, keyspace: &Keyspace, steps: &mut Steps) -> bool {
         let last = self.last.min(keyspace.committed_revision());
         let mut place = keyspace.history.seek(self.next);
         while let Some((revision, key)) = keyspace.history.change(place)
@@ -189,6 +277,12 @@ impl EventReader {
                 }
                 continue;
             }
+            if let Some(end) = quiet.end_of(revision) {
+                steps.take_many(COUNT_STEPS);
+                place = keyspace.history.seek(end);
+                continue;
+            }
+            self.visits += 1;
             let skips = self.skips.get_or_insert_with(|| {
                 steps.take_many(COUNT_STEPS);
                 keyspace.keys.count(&self.span).held
@@ -222,6 +316,7 @@ impl EventReader {
                 unvisited.insert(span.clone()).resume_at(key.bytes());
                 return ControlFlow::Break(());
             }
+            self.visits += 1;
             let first = versions.first_from(self.next);
             if let Some(first) = first.filter(|first| first.main <= self.last) {
                 steps.take_many(SORT_STEPS);
@@ -248,12 +343,8 @@ impl EventReader {
             if !self.add(keyspace, &key, steps) {
                 return true;
             }
-            let after = Revision {
-                sub: revision.sub + 1,
-                ..revision
-            };
             let versions = keyspace.keys.find(key.bytes());
-            let following = versions.and_then(|versions| versions.first_from(after));
+            let following = versions.and_then(|versions| versions.first_from(after(revision)));
             if let Some(following) = following.filter(|following| following.main <= self.last) {
                 merge.heads.insert(following, key);
             }
@@ -272,6 +363,7 @@ impl EventReader {
             &mut self.packer,
             steps,
         );
+        self.found += 1;
         self.bytes += event.size_bytes();
         match self.events.first() {
             Some(first) if self.bytes > self.bytes_max => {
@@ -288,7 +380,42 @@ impl EventReader {
     }
 }
 
+/// Returns the lowest revision that a later change can have.
+fn after(change: Revision) -> Revision {
+    Revision {
+        sub: change.sub + 1,
+        ..change
+    }
+}
+
 impl Keyspace {
+    /// Reads keys of a committed revision from change `from` on, for one slice. Returns them, and whether they are its
+    /// last. `None` if the revision is compacted despite `pin`.
+    pub(crate) fn changed_keys(
+        &self,
+        from: Revision,
+        pin: Option<&Pin>,
+        steps: &mut Steps,
+    ) -> Option<(ChangedKeys, bool)> {
+        if from.main < self.first_whole_revision(self.floor_for(pin)) {
+            return None;
+        }
+        let mut keys = ChangedKeys {
+            first_sub: from.sub,
+            ..ChangedKeys::default()
+        };
+        let main = from.main + 1;
+        let mut places = self.history.seek(from)..self.history.seek(Revision { main, sub: 0 });
+        for key in places.by_ref().filter_map(|place| self.history.key(place)) {
+            keys.push(key.bytes());
+            steps.take_many(1 + Steps::of_bytes(key.bytes().len()));
+            if steps.spent() {
+                break;
+            }
+        }
+        Some((keys, places.is_empty()))
+    }
+
     /// Pins the events from revision `from` on, with their `prev_kv`. Of the compacted ones, it pins those that `held` keeps.
     #[must_use]
     pub fn pin_events(&self, from: i64, held: Option<&Pin>) -> Pin {

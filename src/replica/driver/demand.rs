@@ -109,7 +109,9 @@ impl Demand {
     pub fn offer(&self, batch: Batch, lost: &[CoreId], offers: &mut Vec<(CoreId, Offer)>) {
         let shard = &self.shards[batch.shard.place()];
         let last_end = shard.offering.swap(batch.next, SeqCst);
-        let is_for_all = batch.from != last_end || batch.events.len() > FILTERED_EVENTS_MAX;
+        let is_for_all = batch.from != last_end
+            || batch.keys.is_some()
+            || batch.events.len() > FILTERED_EVENTS_MAX;
         let batch = Arc::new(batch);
         let may_match = |filter: &KeyFilter| {
             is_for_all || batch.events.iter().any(|it| filter.may_contain(&it.kv.key))

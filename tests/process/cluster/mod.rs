@@ -34,5 +34,6 @@ mod spread;
 mod stalls;
 mod timeouts;
 mod tls;
+mod watches;
 mod whole_state;
 mod writers;

@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::changes::ChangesJob;
+use super::changes::{ChangesJob, Searches};
 use super::lag::{Delayed, shows_newest};
 use super::lease_list::LeaseList;
 use super::origin::Origin;
@@ -68,6 +68,7 @@ pub(crate) struct Reads {
     running: VecDeque<Running>,
     /// Token of which the list of leases in progress has a copy.
     lease_list: Arc<()>,
+    searches: Searches,
 }
 
 /// A read that takes more than one slice.
@@ -83,7 +84,7 @@ enum Job {
     Snapshot(Box<SnapshotScan>),
     Plan(PlanJob),
     Txn(ApplyJob),
-    Changes(ChangesJob),
+    Changes(Box<ChangesJob>),
     Leases(LeaseList),
 }
 
@@ -157,8 +158,9 @@ impl Reads {
         !self.running.is_empty() || !self.waiting.is_empty()
     }
 
-    /// Gives up the reads that have begun, and returns their names.
+    /// Gives up the reads that have begun, and returns their names. Called when the keyspace is replaced.
     pub(crate) fn drop_running(&mut self) -> Vec<RequestKey> {
+        self.searches = Searches::default();
         self.running.drain(..).map(|running| running.key).collect()
     }
 
@@ -327,10 +329,10 @@ impl Shard {
                 return self.finish(key, Ok(Response::Root(Box::new(view))));
             }
             ReadRequest::Txn(txn) => Ok(self.start_txn(txn)),
-            ReadRequest::Changes(changes) => Ok(Job::Changes(ChangesJob::new(
-                &changes,
-                &self.state.keyspace,
-            ))),
+            ReadRequest::Changes(changes) => {
+                let job = ChangesJob::new(changes, &self.state.keyspace);
+                Ok(Job::Changes(Box::new(job)))
+            }
             ReadRequest::Leases => Ok(Job::Leases(LeaseList::new(caller))),
             ReadRequest::MemberList => {
                 let members = Response::MemberList(self.state.cluster.members());
@@ -410,7 +412,11 @@ impl Shard {
                 }
             },
             Job::Changes(changes) => changes
-                .run(&self.state.keyspace, &mut slice)
+                .run(
+                    &mut self.requests.reads.searches,
+                    &self.state.keyspace,
+                    &mut slice,
+                )
                 .map(|changes| {
                     let revision = self.state.keyspace.committed_revision();
                     (revision, Ok(Response::Changes(Box::new(changes))))

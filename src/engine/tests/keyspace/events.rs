@@ -1,9 +1,10 @@
 //! Pages of events: their cost in steps, their size, and compactions between their slices.
 
 use bytes::Bytes;
+use kontiki_engine::base::prng::Prng;
 use kontiki_engine::keyspace::compact::Pin;
 use kontiki_engine::keyspace::copy::{Batch, Version};
-use kontiki_engine::keyspace::events::{Event, EventReader};
+use kontiki_engine::keyspace::events::{Event, EventReader, Quiet};
 use kontiki_engine::keyspace::request::{DeleteRangeRequest, KeyRange, PutRequest};
 use kontiki_engine::keyspace::revision::Revision;
 use kontiki_engine::keyspace::steps::Steps;
@@ -131,6 +132,48 @@ fn compaction_between_slices() {
         let revisions =
             |events: &[Event]| Vec::from_iter(events.iter().map(|event| event.revision));
         assert_eq!(revisions(&page.events), revisions(&expected), "{slices}");
+    }
+}
+
+/// Goal: readers that jump over each other's quiet stretches get the pages of a lone reader, from any position and beside
+/// large revisions and compactions.
+#[test]
+fn quiet_stretches_hide_no_event() {
+    let (watched, mut prng) = (range("b", "c"), Prng::from_seed(1));
+    let (mut rig, mut quiet) = (Rig::new(SLICE), Quiet::default());
+    let mut from = Revision::default();
+    for _ in 0..3_000 {
+        let newest = rig.keyspace.committed_revision();
+        match prng.below(200) {
+            0 => {
+                let (range, prev_kv) = (range("a", "d"), false);
+                commit(
+                    &mut rig,
+                    Write::DeleteRange(DeleteRangeRequest { range, prev_kv }),
+                );
+            }
+            1 if newest > rig.keyspace.compacted_revision() + 101 => {
+                commit(&mut rig, Write::Compact(newest - 100));
+                rig.reclaim_all();
+            }
+            number => {
+                let prefix = ["b", "a", "a", "a", "c", "c"][number as usize % 6];
+                put(&mut rig, format!("{prefix}{}", prng.below(40)));
+            }
+        }
+        if prng.below(3) == 0 {
+            let main = (newest + 2 - prng.below(300) as i64).max(0);
+            from = Revision { main, sub: 0 };
+        }
+        let bytes_max = [500, 2_000, PAGE_BYTES][prng.below(3) as usize];
+        let [shared, alone] = [&quiet, &Quiet::default()].map(|quiet| {
+            let mut reader = EventReader::new(&watched, true, from, bytes_max);
+            let mut run = || reader.run_past(quiet, &rig.keyspace, &mut Steps::new(SLICE));
+            (0..10_000).find_map(|_| run()).expect("a page ends")
+        });
+        assert_eq!((&shared.events, shared.next), (&alone.events, alone.next));
+        quiet.add(from, &shared);
+        from = shared.next;
     }
 }
 

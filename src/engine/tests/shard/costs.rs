@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kontiki_engine::base::LeaseId;
 use kontiki_engine::base::limits::{
-    AUTH_LEASE_LOOKUPS_MAX, SLICE_STEPS_MAX, WRITE_RESPONSE_BYTES_MAX,
+    AUTH_LEASE_LOOKUPS_MAX, CHANGES_BYTES_MAX, SLICE_STEPS_MAX, WRITE_RESPONSE_BYTES_MAX,
 };
 use kontiki_engine::base::prng::Prng;
 use kontiki_engine::keyspace::auth::{Access, AuthError, Change, Permission, Principal, Proof};
@@ -11,10 +11,13 @@ use kontiki_engine::keyspace::request::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyRange, KeyspaceError, PutRequest,
     RangeRequest, RequestOp, SortOrder, SortTarget, TxnRequest,
 };
+use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::keyspace::txn::WriteLimit;
 use kontiki_engine::shard::event::{
-    Caller, Event, LeaseRequest, LeaseResponse, ReadRequest, Refusal, Request, Response,
+    Caller, ChangesRequest, Event, LeaseRequest, LeaseResponse, ReadRequest, Refusal, Request,
+    Response, WriteRequest,
 };
+use kontiki_engine::shard::feed::{Feed, KeyPosition};
 use kontiki_engine::shard::size::answer_bytes;
 
 use crate::driver::{Disk, Driver, settings};
@@ -190,6 +193,80 @@ fn user_with_many_roles() {
         first.turns
     });
     assert!(turns[1] <= 15 * turns[0], "{turns:?}");
+}
+
+/// Goal: watches of one range that resume behind many other changes search these once, whether they come together or one
+/// after the other, and from whichever revision. Each once searched alone.
+#[test]
+fn resumed_watches_repeated_one_search() {
+    const WATCHES: usize = 200;
+    for at_once in [WATCHES, 1] {
+        let mut driver = Driver::with_keys(KEYS_MAX);
+        let first = driver.shard.keyspace().committed_revision() + 1;
+        // One change in a thousand is watched.
+        let key = |number| number + if number % 1_000 == 999 { 0 } else { KEYS_MAX };
+        driver.call_all((0..KEYS_MAX).map(|number| put(key(number), 0)));
+        let starts = Vec::from_iter((0..WATCHES as i64).rev().map(|watch| first + 10 * watch));
+        let mut turns = 0;
+        for starts in starts.chunks(at_once) {
+            let requests = starts.iter().map(|&from| ChangesRequest {
+                from,
+                from_sub: 0,
+                bytes_max: CHANGES_BYTES_MAX,
+                range: keys(0, KEYS_MAX),
+                with_previous: false,
+                pin: None,
+            });
+            let numbers = driver.ask(requests.map(Into::into).collect());
+            while driver.shard.has_work() {
+                driver.hand_in(Event::Continue);
+                turns += 1;
+            }
+            for (number, from) in numbers.into_iter().zip(starts) {
+                let Some((_, Ok(Response::Changes(changes)))) = driver.take(number) else {
+                    panic!("no changes");
+                };
+                let all = (first + 999..first + KEYS_MAX as i64).step_by(1_000);
+                let found = changes.events.iter().map(|event| event.revision.main);
+                assert!(found.eq(all.filter(|main| main >= from)));
+                assert_eq!(changes.next, first + KEYS_MAX as i64);
+            }
+        }
+        // Searches of their own take 800 turns together, and 6,000 one after the other.
+        assert!(turns < WATCHES, "{turns} turns for {at_once} at once");
+    }
+}
+
+/// Goal: the feed sends all keys of a large revision without a gap, also beside a compaction, and then the next revision.
+#[test]
+fn large_revision_left_a_gap() {
+    let mut driver = Driver::with_keys(KEYS_MAX);
+    let (mut feed, mut position) = (Feed::default(), KeyPosition::default());
+    feed.batch_bytes_max = Some(CHANGES_BYTES_MAX);
+    feed.begin_turn(&driver.shard, true);
+    let large = driver.shard.keyspace().committed_revision() + 1;
+    driver.call_all([delete(keys(0, KEYS_MAX), false)]);
+    driver.call_all([put(7, 0)]);
+    let (mut next, mut found, mut events) = (large, Vec::new(), Vec::new());
+    while next <= large + 1 {
+        let Some(batch) = feed.read(&driver.shard, false, &mut Steps::new(100)) else {
+            continue;
+        };
+        assert_eq!(position.gap_end(&batch), next);
+        if let Some(keys) = &batch.keys {
+            position.take(batch.from, keys);
+            found.extend(keys.iter().map(Bytes::copy_from_slice));
+            assert!(keys.iter().count() <= 100);
+        }
+        if found.len() == 100 {
+            let (revision, physical) = (large + 1, false);
+            driver.call_all([WriteRequest::Compact { revision, physical }]);
+        }
+        next = batch.next;
+        events.extend(batch.events.into_iter().map(|event| event.kv.key));
+    }
+    assert_eq!(found, Vec::from_iter((0..KEYS_MAX).map(key)));
+    assert_eq!(events, [key(7)]);
 }
 
 /// Goal: lists of all leases are made in slices, are complete, and begin with the earliest end.

@@ -9,7 +9,7 @@ use kontiki_engine::base::limits::CHANGES_BYTES_MAX;
 use kontiki_engine::keyspace::auth::AuthError;
 use kontiki_engine::keyspace::events::Event;
 use kontiki_engine::shard::event::Header;
-use kontiki_engine::shard::feed::Batch;
+use kontiki_engine::shard::feed::{Batch, KeyPosition};
 use kontiki_engine::shard::watch::{State, WatchCursor};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::status;
@@ -71,6 +71,7 @@ pub(super) struct Source {
     pub(super) position: i64,
     /// The position after the round that is under way, or after the last one.
     pub(super) round_end: i64,
+    pub(super) keys: KeyPosition,
     /// Header of the newest response of the shard.
     pub(super) header: Header,
 }

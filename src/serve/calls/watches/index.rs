@@ -161,6 +161,27 @@ impl Index {
         });
     }
 
+    /// Returns each watch of any of the keys once. `None` if the keys have more than `matches_max` ranges together.
+    pub(super) fn find_any<'a>(
+        &self,
+        mut keys: impl Iterator<Item = &'a [u8]>,
+        mut matches_max: usize,
+    ) -> Option<Vec<u32>> {
+        let (mut seen, mut found) = (BTreeSet::new(), Vec::new());
+        let mut add = |watches: &Watchers| {
+            if seen.insert(std::ptr::from_ref(watches)) {
+                watches.for_each(|watch| found.push(watch));
+            }
+            matches_max = matches_max.saturating_sub(1);
+            match matches_max {
+                0 => ControlFlow::Break(()),
+                _ => ControlFlow::Continue(()),
+            }
+        };
+        let is_complete = keys.all(|key| self.visit(key, &mut add).is_continue());
+        is_complete.then_some(found)
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.keys.is_empty() && self.prefixes.is_empty() && self.others.is_empty()
     }
@@ -239,6 +260,9 @@ mod tests {
             };
             let expected: Vec<usize> = (left..ranges.len()).filter(has).collect();
             assert_eq!(found, expected, "{key:?}");
+            let mut once = index.find_any([key; 2].into_iter(), usize::MAX).unwrap();
+            once.sort_unstable();
+            assert!(once.iter().map(|watch| *watch as usize).eq(found));
             assert_eq!(index.count(key, usize::MAX), expected.len(), "{key:?}");
         };
         let keys: [&[u8]; 9] = [

@@ -602,7 +602,8 @@ impl Watches {
         let Some(stream) = hub.streams.get_mut(&watch.stream) else {
             return;
         };
-        let position = hub.sources[watch.shard.place()].round_end;
+        let source = &hub.sources[watch.shard.place()];
+        let position = source.keys.joins_at(source.round_end);
         let is_slow = stream.holds_back(edge, &watch.cursor);
         match watch.cursor.go_on(revision, position, is_slow) {
             State::Behind => stream.park(number, &mut watch.cursor),

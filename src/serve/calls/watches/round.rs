@@ -52,16 +52,38 @@ struct Round {
     done: usize,
     /// Revision after the round.
     end: i64,
-    /// Set if the watches get no changes here, and read them from the shard.
-    is_gap: bool,
+    /// Set if the watches get no changes here, and read those below this revision from the shard.
+    gap_end: Option<i64>,
+    /// Set if the batch has no further round.
+    is_last: bool,
 }
 
 impl Round {
+    /// Returns the round that lets all watches read the changes before a batch.
     fn gap(hub: &Hub, end: i64) -> Round {
         let all = hub.watches.keys().map(|watch| (*watch, 0)).collect();
         Round {
-            is_gap: true,
+            gap_end: Some(end),
             ..Round::new(0..0, all, end)
+        }
+    }
+
+    /// Returns the round that lets the watches of some keys read revision `main`. All other watches move to `end`.
+    fn of_keys<'a>(
+        hub: &Hub,
+        keys: impl Iterator<Item = &'a [u8]>,
+        main: i64,
+        end: i64,
+        slice: &mut Slice,
+    ) -> Round {
+        let keys = keys.inspect(|_| slice.steps += 1);
+        let Some(found) = hub.index.find_any(keys, WATCH_ROUND_EVENTS_MAX) else {
+            return Round::gap(hub, main + 1);
+        };
+        let found = found.into_iter().map(|watch| (watch, 0)).collect();
+        Round {
+            gap_end: Some(main + 1),
+            ..Round::new(0..0, found, end)
         }
     }
 
@@ -73,7 +95,29 @@ impl Round {
             found,
             done: 0,
             end,
-            is_gap: false,
+            gap_end: None,
+            is_last: false,
+        }
+    }
+
+    /// Returns the next round of a batch, and moves `place` behind its changes.
+    fn next(hub: &mut Hub, batch: &Batch, place: &mut usize, slice: &mut Slice) -> Round {
+        let source = &mut hub.sources[batch.shard.place()];
+        let gap_end = source.keys.gap_end(batch);
+        if gap_end > source.position {
+            // A batch was lost, or this is the first one.
+            return Round::gap(hub, gap_end);
+        }
+        let round = match &batch.keys {
+            Some(keys) => {
+                source.keys.take(batch.from, keys);
+                Round::of_keys(hub, keys.iter(), batch.from, batch.next, slice)
+            }
+            None => Round::find(hub, batch, place, slice),
+        };
+        Round {
+            is_last: round.end >= batch.next,
+            ..round
         }
     }
 
@@ -90,8 +134,9 @@ impl Round {
                 first = *place;
             }
             if found.len() > WATCH_ROUND_EVENTS_MAX {
-                *place = batch.events.len();
-                return Round::gap(hub, batch.next);
+                *place = batch.events.partition_point(|it| it.revision.main <= main);
+                let keys = batch.events[first..*place].iter().map(|it| &*it.kv.key);
+                return Round::of_keys(hub, keys, main, main + 1, slice);
             }
             hub.index
                 .find(&event.kv.key, |watch| found.push((watch, *place - first)));
@@ -124,18 +169,14 @@ impl Watches {
         let position = source.position;
         let round = batches
             .round
-            .get_or_insert_with(|| match batch.from > position {
-                // A batch was lost, or this is the first one.
-                true => Round::gap(hub, batch.from),
-                false => Round::find(hub, batch, &mut batches.place, slice),
-            });
+            .get_or_insert_with(|| Round::next(hub, batch, &mut batches.place, slice));
         let end = position.max(round.end);
         hub.sources[batch.shard.place()].round_end = end;
         let mut encoded = Encoded::new(&batch.events[round.changes.clone()]);
         let watches = round.found[round.done..].chunk_by(|one, other| one.0 == other.0);
         for events in watches.take(WATCH_SLICE_WATCHES_MAX) {
-            if round.is_gap {
-                self.skip(edge, hub, events[0].0, batch, round.end);
+            if let Some(gap_end) = round.gap_end {
+                self.skip(edge, hub, events[0].0, batch, gap_end);
             } else {
                 self.deliver(edge, hub, batch, events, &mut encoded, slice);
             }
@@ -146,7 +187,7 @@ impl Watches {
             return;
         }
         hub.sources[batch.shard.place()].position = end;
-        if round.end == batch.next {
+        if round.is_last {
             batches.queue.pop_front();
             batches.place = 0;
             hub.report_all_owed_progress(edge);

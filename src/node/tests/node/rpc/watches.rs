@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use kontiki_engine::base::{ShardId, Term};
-use kontiki_engine::keyspace::events::Event;
+use kontiki_engine::keyspace::events::{ChangedKeys, Event};
 use kontiki_engine::keyspace::request::KeyValue;
 use kontiki_engine::keyspace::revision::Revision;
 use kontiki_engine::shard::event::{Changes, Header, ReadRequest, Refusal, Request, Response};
@@ -17,8 +17,8 @@ use kontiki_etcd::api::pb::etcdserverpb::watch_request::RequestUnion;
 use kontiki_replica::driver::demand::{Demand, Offer};
 use kontiki_serve::limits::{
     EDGE_PIECE_PAUSE, EDGE_STALL_MS_SHORT, WATCH_BACKLOG_GRACE, WATCH_LEADER_LOOK,
-    WATCH_ROUND_PAUSE, WATCH_SLICE_EVENTS_MAX, WATCH_SLICE_WATCHES_MAX, WATCH_STREAM_BYTES_MAX,
-    WATCH_WRITE_DELAY_MAX, WATCHES_READING_MAX,
+    WATCH_ROUND_EVENTS_MAX, WATCH_ROUND_PAUSE, WATCH_SLICE_EVENTS_MAX, WATCH_SLICE_WATCHES_MAX,
+    WATCH_STREAM_BYTES_MAX, WATCH_WRITE_DELAY_MAX, WATCHES_READING_MAX,
 };
 use kontiki_serve::rpc::{EdgeConfig, serve_watches};
 use prost::Message;
@@ -40,6 +40,8 @@ struct Rig {
     history: Rc<RefCell<Vec<Event>>>,
     /// Set while the shard does not answer questions for older changes.
     is_silent: Rc<Cell<bool>>,
+    /// Number of those questions.
+    questions: Rc<Cell<usize>>,
 }
 
 fn read(history: &[Event], from: i64) -> Changes {
@@ -58,6 +60,20 @@ fn read(history: &[Event], from: i64) -> Changes {
     }
 }
 
+fn event(main: i64, key: &'static [u8], value: &Bytes) -> Event {
+    Event {
+        revision: Revision { main, sub: 0 },
+        deleted: false,
+        kv: KeyValue {
+            key: Bytes::from_static(key),
+            value: value.clone(),
+            mod_revision: main,
+            ..KeyValue::default()
+        },
+        prev_kv: None,
+    }
+}
+
 impl Rig {
     fn start() -> Rig {
         Rig::start_with(EdgeConfig::default())
@@ -68,10 +84,13 @@ impl Rig {
         let history: Rc<RefCell<Vec<Event>>> = Rc::default();
         let is_silent: Rc<Cell<bool>> = Rc::default();
         let (changes, silent) = (Rc::clone(&history), Rc::clone(&is_silent));
+        let questions: Rc<Cell<usize>> = Rc::default();
+        let asked = Rc::clone(&questions);
         let core = Core::start(config, move |request| {
             let Request::Read(ReadRequest::Changes(wanted)) = request else {
                 return Some(Err(Refusal::NoLeader));
             };
+            asked.update(|count| count + usize::from(wanted.from != i64::MAX));
             if silent.get() && wanted.from != i64::MAX {
                 return None;
             }
@@ -86,6 +105,7 @@ impl Rig {
             demand,
             history,
             is_silent,
+            questions,
         }
     }
 
@@ -104,19 +124,7 @@ impl Rig {
     fn offer(&self, key: &'static [u8], count: i64, value: &Bytes) -> Option<Offer> {
         let from = self.core.revision.get() + 1;
         let next = from + count;
-        let events: Vec<Event> = (from..next)
-            .map(|main| Event {
-                revision: Revision { main, sub: 0 },
-                deleted: false,
-                kv: KeyValue {
-                    key: Bytes::from_static(key),
-                    value: value.clone(),
-                    mod_revision: main,
-                    ..KeyValue::default()
-                },
-                prev_kv: None,
-            })
-            .collect();
+        let events = Vec::from_iter((from..next).map(|main| event(main, key, value)));
         self.history.borrow_mut().extend(events.iter().cloned());
         self.core.revision.set(next - 1);
         // The core may have sent events a moment ago.
@@ -135,6 +143,33 @@ impl Rig {
         let mut offers = Vec::new();
         self.demand.offer(batch, &[], &mut offers);
         offers.pop().map(|(_, offer)| offer)
+    }
+
+    /// Commits a revision whose keys are mailed in pieces, one key in each. Its event in the history has the key `k`.
+    fn large_revision(&self, keys: &[&[u8]]) -> Vec<Offer> {
+        let from = self.core.revision.replace(self.core.revision.get() + 1) + 1;
+        let event = event(from, b"k", &Bytes::new());
+        self.history.borrow_mut().push(event);
+        let mut offers = Vec::new();
+        for (sub, key) in keys.iter().enumerate() {
+            let mut piece = ChangedKeys::default();
+            piece.first_sub = sub as u32;
+            piece.push(key);
+            let batch = Batch {
+                from,
+                next: from + i64::from(sub + 1 == keys.len()),
+                keys: Some(piece),
+                ..Batch::default()
+            };
+            self.demand.offer(batch, &[], &mut offers);
+        }
+        offers.into_iter().map(|(_, offer)| offer).collect()
+    }
+
+    async fn deliver(&self, offer: Offer) {
+        self.core.clock.advance(WATCH_ROUND_PAUSE);
+        self.core.router.deliver_changes(offer);
+        settle().await;
     }
 
     /// Opens a stream with some watches, on a connection with HTTP/2's small default windows. It wants a leader.
@@ -463,6 +498,91 @@ fn lost_batches() {
             future.check_changes(read.max(start), next.max(start)).await;
             read = next;
         }
+    });
+}
+
+/// Goal: a large revision makes only the watches of its keys read from the shard, or all after a lost piece. Each gets every
+/// event once and in order.
+#[test]
+fn large_revision_paused_all_watches() {
+    for (middle, lost, reads) in [
+        (b"x", None, false),
+        (b"k", None, true),
+        (b"k", Some(1), true),
+        (b"x", Some(0), true),
+        (b"x", Some(2), true),
+    ] {
+        run(async {
+            let rig = Rig::start();
+            let mut watcher = rig.watch(0, 1).await;
+            let pieces = rig.large_revision(&[b"a", middle, b"z"]);
+            for (place, piece) in pieces.into_iter().enumerate() {
+                if Some(place) != lost {
+                    rig.deliver(piece).await;
+                }
+            }
+            rig.commit(2, false);
+            let first = if reads { FIRST } else { FIRST + 1 };
+            watcher.check_changes(first, FIRST + 3).await;
+            assert_eq!(rig.questions.get(), usize::from(reads), "{lost:?}");
+        });
+    }
+}
+
+/// Goal: a watch whose response from the shard is older than a large revision does not become live between its pieces.
+#[test]
+fn no_watch_joins_between_pieces() {
+    run(async {
+        let rig = Rig::start();
+        rig.commit(1, false);
+        rig.is_silent.set(true);
+        let mut watcher = rig.watch(FIRST, 1).await;
+        let older = read(&rig.history.borrow(), FIRST);
+        let mut pieces = rig.large_revision(&[b"k", b"z"]);
+        rig.deliver(pieces.remove(0)).await;
+        rig.is_silent.set(false);
+        rig.core.revision.set(FIRST);
+        rig.core
+            .answer_oldest(Ok(Response::Changes(Box::new(older))));
+        rig.core.revision.set(FIRST + 1);
+        settle().await;
+        rig.deliver(pieces.remove(0)).await;
+        rig.commit(1, false);
+        watcher.check_changes(FIRST, FIRST + 3).await;
+    });
+}
+
+/// Goal: if a revision has too many events for one round, only its own watches read from the shard.
+#[test]
+fn crowded_round_paused_all_watches() {
+    const WATCHES: usize = 64;
+    run(async {
+        let rig = Rig::start();
+        let mut other = rig.watch(0, 1).await;
+        let mut crowd = rig.watch(0, 1).await;
+        for _ in 0..WATCHES {
+            let create = pb::WatchCreateRequest {
+                key: Bytes::from_static(b"crowd"),
+                ..Default::default()
+            };
+            send(&mut crowd.requests, RequestUnion::CreateRequest(create));
+            assert!(crowd.next().await.created);
+        }
+        let mut events =
+            vec![event(FIRST, b"crowd", &Bytes::new()); WATCH_ROUND_EVENTS_MAX / WATCHES + 2];
+        events.push(event(FIRST + 1, b"k", &Bytes::new()));
+        let batch = Batch {
+            from: FIRST,
+            next: FIRST + 2,
+            events,
+            ..Batch::default()
+        };
+        let mut offers = Vec::new();
+        rig.demand.offer(batch, &[], &mut offers);
+        rig.is_silent.set(true);
+        rig.deliver(offers.remove(0).1).await;
+        with_time(&rig.core, other.check_changes(FIRST + 1, FIRST + 2)).await;
+        assert_eq!(rig.questions.get(), WATCHES);
     });
 }
 
