@@ -549,7 +549,7 @@ pub const AUTH_BYTES_MAX: usize = 16 * MIB as usize;
 pub const AUTH_NAME_BYTES_MAX: usize = 32_768;
 /// Permissions of one role.
 pub const AUTH_ROLE_PERMISSIONS_MAX: usize = 16_384;
-/// Cache of merged permissions, soft by one user. A shard has one for reads and one for writes.
+/// Cache of merged permissions, soft by one set of roles. A shard has one for reads and one for writes.
 pub const AUTH_MERGED_BYTES_MAX: usize = 16 * MIB as usize;
 /// Permission lookups for the keys of the leases in one request, beyond the first for each lease. Soft by one lease.
 pub const AUTH_LEASE_LOOKUPS_MAX: usize = 65_536;

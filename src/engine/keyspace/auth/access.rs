@@ -114,10 +114,10 @@ impl<'a> Checker<'a> {
                 Need::HasRole(role) => user.roles.contains(role),
                 Need::Keys(access, key, range_end) => {
                     let next = |end| (range_end == [0] || end < range_end).then_some(end);
-                    let sets = permitted(self.merged, self.table, caller, user, access);
+                    let sets = permitted(self.merged, self.table, user, access);
                     covers(sets, key, next, &mut 0)
                 }
-                Need::Lease(access, lease) => self.covers_lease(caller, user, access, lease)?,
+                Need::Lease(access, lease) => self.covers_lease(user, access, lease)?,
             };
         require(is_allowed, AuthError::Denied)
     }
@@ -140,7 +140,6 @@ impl<'a> Checker<'a> {
 
     fn covers_lease(
         &mut self,
-        caller: &Principal,
         user: &User,
         access: Access,
         lease: LeaseId,
@@ -155,7 +154,7 @@ impl<'a> Checker<'a> {
         let Some(first) = next(&[]) else {
             return Ok(true);
         };
-        let sets = permitted(self.merged, self.table, caller, user, access);
+        let sets = permitted(self.merged, self.table, user, access);
         let is_covered = covers(sets, first, next, &mut self.further_lookups);
         if is_covered && self.further_lookups > before {
             self.permitted_leases.insert((lease, access));
@@ -169,11 +168,10 @@ impl<'a> Checker<'a> {
 fn permitted<'a>(
     merged: &'a mut MergedPermissions,
     table: &AuthTable,
-    caller: &Principal,
     user: &User,
     access: Access,
 ) -> impl Iterator<Item = &'a Intervals> + use<'a> {
-    let merged = merged.of(table, &caller.name, user, &mut Steps::new(usize::MAX));
+    let merged = merged.of(table, user, &mut Steps::new(usize::MAX));
     let merged = merged.expect("a slice without a limit completes the merge");
     let sets = [
         (Access::Read, &merged.readable),

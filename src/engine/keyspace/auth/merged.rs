@@ -1,11 +1,13 @@
-//! Cache of each user's permissions, merged over its roles, so that a check is one lookup.
+//! Cache of permissions, merged over the roles of a user, so that a check is one lookup. Users with equal roles share them.
 //!
-//! A user's permissions are merged in slices, at its first request after a change of users or roles. The cache is not
-//! replicated, and no result of a check depends on it.
+//! They are merged in slices, at the first request after a change of users or roles. The cache is not replicated, and no
+//! result of a check depends on it.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
+
+use sha2::{Digest, Sha256};
 
 use super::intervals::Intervals;
 use super::{Access, AuthTable, ITEM_BYTES, ROOT, User};
@@ -14,17 +16,31 @@ use crate::keyspace::steps::Steps;
 
 /// Steps to find a role, or to add a permission to one set of intervals.
 const MERGE_STEPS: usize = 2;
-/// Counted size of a user in the cache, beside its permissions.
-const USER_BYTES: usize = 2_048;
+/// Counted size of a set of roles in the cache, beside its permissions.
+const SET_BYTES: usize = 2_048;
+
+/// Identity of a set of roles, with a constant size: the XOR of the SHA-256 of their names. Only root names and grants
+/// roles, so a crafted collision would give it nothing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct RoleSet([u8; 32]);
+
+impl RoleSet {
+    /// Adds a role that the set lacks, or removes one that it has.
+    pub(super) fn toggle(&mut self, role: &str) {
+        for (byte, other) in self.0.iter_mut().zip(Sha256::digest(role)) {
+            *byte ^= other;
+        }
+    }
+}
 
 /// Merged permissions of the users with recent requests.
 #[derive(Debug, Default)]
 pub struct MergedPermissions {
-    users: BTreeMap<Arc<str>, Merged>,
+    sets: BTreeMap<RoleSet, Merged>,
     size_bytes: usize,
 }
 
-/// Permissions of one user.
+/// Permissions of one set of roles.
 #[derive(Debug)]
 pub(super) struct Merged {
     /// [`AuthTable::stamp`] of the table that they come from.
@@ -38,42 +54,42 @@ pub(super) struct Merged {
 
 impl MergedPermissions {
     /// Merges the permissions of a user for the rest of the slice. Returns whether a check needs no further merging.
-    pub fn prepare(&mut self, table: &AuthTable, name: &Arc<str>, steps: &mut Steps) -> bool {
-        let user = table.users.get(&**name);
+    pub fn prepare(&mut self, table: &AuthTable, name: &str, steps: &mut Steps) -> bool {
+        let user = table.users.get(name);
         let user = user.filter(|user| !user.roles.contains(ROOT));
-        user.is_none_or(|user| self.of(table, name, user, steps).is_some())
+        user.is_none_or(|user| self.of(table, user, steps).is_some())
     }
 
     /// Returns the permissions of a user. `None` if the slice ends before they are merged.
     pub(super) fn of(
         &mut self,
         table: &AuthTable,
-        name: &Arc<str>,
         user: &User,
         steps: &mut Steps,
     ) -> Option<&Merged> {
         let is_current = |merged: &Merged| Arc::ptr_eq(&merged.stamp, &table.stamp);
         let is_complete = |merged: &Merged| is_current(merged) && merged.next.is_none();
-        if !self.users.get(name).is_some_and(is_complete) {
-            let found = self.users.remove(name);
+        let set = &user.role_set;
+        if !self.sets.get(set).is_some_and(is_complete) {
+            let found = self.sets.remove(set);
             self.size_bytes -= found.as_ref().map_or(0, |merged| merged.size_bytes);
             let mut merged = found.filter(is_current).unwrap_or_else(|| Merged {
                 stamp: Arc::clone(&table.stamp),
                 next: Some((String::new(), 0)),
                 readable: Intervals::default(),
                 writable: Intervals::default(),
-                size_bytes: USER_BYTES + name.len(),
+                size_bytes: SET_BYTES,
             });
             merged.run(table, user, steps);
             self.size_bytes += merged.size_bytes;
             while self.size_bytes > AUTH_MERGED_BYTES_MAX
-                && let Some((_, evicted)) = self.users.pop_first()
+                && let Some((_, evicted)) = self.sets.pop_first()
             {
                 self.size_bytes -= evicted.size_bytes;
             }
-            self.users.insert(Arc::clone(name), merged);
+            self.sets.insert(*set, merged);
         }
-        self.users.get(name).filter(|merged| merged.next.is_none())
+        self.sets.get(set).filter(|merged| merged.next.is_none())
     }
 }
 
@@ -115,24 +131,83 @@ impl Merged {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Change;
+    use super::super::{Change, Permission};
     use super::*;
+
+    fn add_user(table: &mut AuthTable, user: &str, roles: &[&str]) {
+        table.apply(&Change::AddUser {
+            user: user.into(),
+            password: None,
+        });
+        for role in roles {
+            let (user, role) = (user.into(), (*role).into());
+            table.apply(&Change::GrantRole { user, role });
+        }
+    }
 
     /// Goal: the cache stays within its limit however many users send requests.
     #[test]
     fn size_is_bounded() {
         let mut table = AuthTable::default();
-        let count = 2 * AUTH_MERGED_BYTES_MAX / USER_BYTES;
+        let count = 2 * AUTH_MERGED_BYTES_MAX / SET_BYTES;
         for user in (0..count).map(|number| number.to_string()) {
-            let password = None;
-            table.apply(&Change::AddUser { user, password });
+            add_user(&mut table, &user, &[&user]);
         }
         let mut cache = MergedPermissions::default();
         for name in table.users.keys() {
-            assert!(cache.prepare(&table, &name.as_str().into(), &mut Steps::new(1)));
+            assert!(cache.prepare(&table, name, &mut Steps::new(1)));
         }
-        let sizes = cache.users.values().map(|merged| merged.size_bytes);
+        let sizes = cache.sets.values().map(|merged| merged.size_bytes);
         assert_eq!(cache.size_bytes, sizes.sum());
         assert!(cache.size_bytes <= AUTH_MERGED_BYTES_MAX);
+    }
+
+    /// Goal: users share permissions exactly if they have equal roles, however they got them.
+    #[test]
+    fn equal_roles_share_permissions() {
+        let mut table = AuthTable::default();
+        add_user(&mut table, "0", &["a", "b"]);
+        add_user(&mut table, "1", &["b", "a", "a"]);
+        add_user(&mut table, "2", &["a", "b", "deleted", "revoked"]);
+        add_user(&mut table, "3", &["a"]);
+        add_user(&mut table, "4", &["ab"]);
+        add_user(&mut table, "5", &["deleted"]);
+        add_user(&mut table, "6", &[]);
+        for user in ["0", "2"].map(String::from) {
+            let role = "revoked".into();
+            table.apply(&Change::RevokeRole { user, role });
+        }
+        let role = "deleted".into();
+        table.apply(&Change::DeleteRole { role });
+        for one in table.users.values() {
+            for other in table.users.values() {
+                assert_eq!(one.role_set == other.role_set, one.roles == other.roles);
+            }
+        }
+    }
+
+    /// Goal: users of one large role merge it once. Each once had a copy, and they evicted each other at every request.
+    #[test]
+    fn users_of_one_role_evicted_each_other() {
+        let (mut table, role) = (AuthTable::default(), String::from("large"));
+        table.apply(&Change::AddRole { role: role.clone() });
+        for number in 0..1_000 {
+            let permission = Permission {
+                access: Access::ReadWrite,
+                key: format!("{number:04}/").into(),
+                range_end: format!("{number:04}0").into(),
+            };
+            let role = role.clone();
+            table.apply(&Change::Grant { role, permission });
+        }
+        (0..100).for_each(|user| add_user(&mut table, &user.to_string(), &[&role]));
+        let mut cache = MergedPermissions::default();
+        let users = table.users.keys().cycle().take(200);
+        let merges = users.filter(|name| {
+            let mut steps = Steps::new(usize::MAX);
+            assert!(cache.prepare(&table, name, &mut steps));
+            steps.left() < usize::MAX
+        });
+        assert_eq!(merges.count(), 1);
     }
 }

@@ -17,6 +17,7 @@ use std::sync::Arc;
 pub use self::access::{Checker, Need, Principal, Proof};
 pub use self::change::{Change, TokenDigest};
 pub use self::merged::MergedPermissions;
+use self::merged::RoleSet;
 pub use self::role::{Access, Permission, Role};
 use crate::base::limits::{
     AUTH_BYTES_MAX, AUTH_LEASE_LOOKUPS_MAX, AUTH_NAME_BYTES_MAX, AUTH_ROLE_PERMISSIONS_MAX,
@@ -78,8 +79,29 @@ pub struct User {
     /// bcrypt's hash. `None` if the user authenticates only with a certificate.
     pub password: Option<Vec<u8>>,
     pub roles: BTreeSet<String>,
+    role_set: RoleSet,
     /// Revision at which the password was set. Older tokens are invalid.
     since: u64,
+}
+
+impl User {
+    /// Returns whether the role is new.
+    fn grant(&mut self, role: &str) -> bool {
+        let is_new = self.roles.insert(role.to_owned());
+        if is_new {
+            self.role_set.toggle(role);
+        }
+        is_new
+    }
+
+    /// Returns whether the user had the role.
+    fn revoke(&mut self, role: &str) -> bool {
+        let was_there = self.roles.remove(role);
+        if was_there {
+            self.role_set.toggle(role);
+        }
+        was_there
+    }
 }
 
 /// All users and roles at one index of the log.
@@ -252,6 +274,7 @@ impl AuthTable {
                     User {
                         password: password.clone(),
                         roles: BTreeSet::new(),
+                        role_set: RoleSet::default(),
                         since,
                     },
                 );
@@ -267,7 +290,7 @@ impl AuthTable {
                 if self
                     .users
                     .get_mut(user)
-                    .is_some_and(|user| user.roles.insert(role.clone()))
+                    .is_some_and(|user| user.grant(role))
                 {
                     self.size_bytes += item_bytes(user, role.len());
                 }
@@ -276,7 +299,7 @@ impl AuthTable {
                 if self
                     .users
                     .get_mut(user)
-                    .is_some_and(|user| user.roles.remove(role))
+                    .is_some_and(|user| user.revoke(role))
                 {
                     self.size_bytes -= item_bytes(user, role.len());
                 }
@@ -328,7 +351,7 @@ impl AuthTable {
             self.size_bytes -= item_bytes(name, sizes.sum());
         }
         for (holder, user) in &mut self.users {
-            if user.roles.remove(name) {
+            if user.revoke(name) {
                 self.size_bytes -= item_bytes(holder, name.len());
             }
         }
