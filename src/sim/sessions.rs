@@ -69,7 +69,7 @@ impl Cluster {
         };
         session.due = self.now.after(RETRY_PAUSE);
         self.schedule.plan(session.due, Next::Renew(number));
-        assert!(session.stream.push(session.lease), "a session is short");
+        session.stream.push(session.lease);
         if self.options.planted.has(Defect::RenewalHeldByStream) && session.stream.is_asking() {
             return Ok(());
         }

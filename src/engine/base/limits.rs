@@ -536,7 +536,7 @@ pub const LEASES_ENDED_EARLY_MAX: usize = 4_096;
 pub const SHARD_RENEWED_LEASES_MAX: usize = 1 << 21;
 /// Longest wait of a renewal for entries that a follower may have committed. They only raise the revision in its header.
 pub const RENEWAL_LAG_MAX: Duration = Duration::from_millis(200);
-/// Unanswered renewals of one stream.
+/// Unanswered renewals of one stream from which its client has to wait. Soft by its flow-control window.
 pub const KEEP_ALIVES_WAITING_MAX: usize = 65_536;
 /// Renewals of one question to the shard.
 pub const KEEP_ALIVES_AT_ONCE: usize = 1_024;

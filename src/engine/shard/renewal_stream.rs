@@ -23,15 +23,14 @@ pub struct RenewalStream {
 }
 
 impl RenewalStream {
-    /// Takes a renewal. Returns false if too many have no response.
-    #[must_use]
-    pub fn push(&mut self, lease: LeaseId) -> bool {
-        let has_room = self.lease_count < KEEP_ALIVES_WAITING_MAX;
-        if has_room {
-            self.lease_count += 1;
-            self.arrived.push_back(lease);
-        }
-        has_room
+    pub fn push(&mut self, lease: LeaseId) {
+        self.lease_count += 1;
+        self.arrived.push_back(lease);
+    }
+
+    /// Returns whether the client has to wait with further renewals, because too many have no response.
+    pub fn is_full(&self) -> bool {
+        self.lease_count >= KEEP_ALIVES_WAITING_MAX
     }
 
     /// Returns the leases of the next request. Its ticket must have `number`, which no open request may use.
@@ -105,16 +104,19 @@ mod tests {
     fn pipelined_ordered_and_bounded() {
         let mut stream = RenewalStream::default();
         for number in [9, 4, 7] {
-            assert!(stream.push(LeaseId(1)));
+            stream.push(LeaseId(1));
             assert_eq!(stream.next_request(number), Some(vec![LeaseId(1)]));
         }
-        while stream.push(LeaseId(2)) {}
+        let fill = |stream: &mut RenewalStream| {
+            std::iter::from_fn(|| (!stream.is_full()).then(|| stream.push(LeaseId(2)))).count()
+        };
+        fill(&mut stream);
         for (number, expected) in [(4, &[][..]), (5, &[]), (9, &[9, 4]), (7, &[7])] {
             stream.answered(answer(number));
             let left = std::iter::from_fn(|| Some(stream.next_response()?.ticket.request));
             assert_eq!(Vec::from_iter(left), expected);
         }
-        assert_eq!((0..9).filter(|_| stream.push(LeaseId(2))).count(), 3);
+        assert_eq!(fill(&mut stream), 3);
         assert_eq!(stream.next_request(9).unwrap().len(), KEEP_ALIVES_AT_ONCE);
     }
 }

@@ -10,6 +10,7 @@ use kontiki_engine::shard::LeaderLoss;
 use kontiki_engine::shard::event::{Caller, Request};
 use kontiki_engine::shard::renewal_stream::RenewalStream;
 use kontiki_etcd::api::method::{Method, Recipe, Shape};
+use kontiki_etcd::api::status::Status;
 use kontiki_stalls::Stages;
 
 use super::large::LargeResponse;
@@ -223,6 +224,12 @@ pub(super) struct KeepAlives {
     pub(super) renewals: RenewalStream,
     /// Responses that the client has not got.
     pub(super) body: Body,
+    /// The body as it began, which tells where its messages end.
+    pub(super) whole: Bytes,
+    /// Received bytes for which the client gets its window back once the stream has room.
+    pub(super) withheld_bytes: usize,
+    /// Status that follows the body, which is then the rest of one message.
+    pub(super) end: Option<Status>,
     /// Set once the client sends no further message.
     pub(super) has_ended: bool,
 }

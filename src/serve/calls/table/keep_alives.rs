@@ -1,20 +1,23 @@
 //! Streams of lease renewals: their messages, their way to the shard, and their memory.
 
+use std::mem::take;
 use std::task::Context;
 
+use bytes::Bytes;
 use kontiki_engine::base::{LeaseId, ShardId};
 use kontiki_engine::shard::LeaderLoss;
 use kontiki_engine::shard::event::{
     Answer, ClientRequest, LeaseRequest, LeaseResponse, Refusal, Response,
 };
 use kontiki_engine::shard::renewal_stream::RenewalStream;
-use kontiki_etcd::api::lease;
 use kontiki_etcd::api::method::Method;
-use kontiki_etcd::api::status;
+use kontiki_etcd::api::status::{self, Status};
+use kontiki_etcd::api::{convert, lease};
 use kontiki_replica::driver::router::Session;
 use slab::Slab;
 
 use super::{Calls, SHARD_FULL, Sink};
+use crate::budget::Share;
 use crate::calls::call::{Body, KeepAlives, State};
 use crate::limits::{EDGE_IDLE_CALLS_MAX, EDGE_RENEWAL_REQUESTS_MAX};
 use crate::observe::counters;
@@ -45,11 +48,14 @@ impl<S: Sink> Calls<S> {
     pub(super) fn open_keep_alives(&mut self, slot: u32, first: LeaseId, assembler: Assembler) {
         let call = &mut self.calls[slot as usize];
         let mut renewals = RenewalStream::default();
-        assert!(renewals.push(first), "a new stream has room");
+        renewals.push(first);
         call.state = State::KeepAlives(Box::new(KeepAlives {
             assembler,
             renewals,
             body: Body::default(),
+            whole: Bytes::new(),
+            withheld_bytes: 0,
+            end: None,
             has_ended: false,
         }));
         self.renew(slot);
@@ -62,7 +68,7 @@ impl<S: Sink> Calls<S> {
             return;
         };
         stream.has_ended |= end;
-        while !data.is_empty() {
+        while !data.is_empty() && stream.end.is_none() {
             let renewed = match stream.assembler.take(&mut data, size_max) {
                 Ok(Some(message)) => lease::renewed_lease(message),
                 Ok(None) => break,
@@ -76,16 +82,45 @@ impl<S: Sink> Calls<S> {
                     .messages_received,
             );
             match renewed {
-                Ok(id) if stream.renewals.push(id) => {}
-                Ok(_) => {
-                    return self.refuse(slot, "too many pending lease renewals on one stream");
-                }
+                Ok(id) => stream.renewals.push(id),
                 Err(status) => return self.end(slot, &status),
             }
         }
         if self.renewing.last() != Some(&slot) {
             self.renewing.push(slot);
         }
+    }
+
+    /// Keeps the window of received bytes while a stream of renewals is full. Returns whether it did.
+    pub(crate) fn withhold(&mut self, slot: u32, bytes: usize) -> bool {
+        match self
+            .calls
+            .get_mut(slot as usize)
+            .map(|call| &mut call.state)
+        {
+            Some(State::KeepAlives(stream)) if stream.renewals.is_full() => {
+                stream.withheld_bytes += bytes;
+                true
+            }
+            _ => false,
+        }
+    }
+
+    /// Lets the status of a stream of renewals wait for the rest of a half-sent message. Returns whether it has to.
+    pub(super) fn defer_end(&mut self, slot: u32, status: &Status) -> bool {
+        let State::KeepAlives(stream) = &mut self.calls[slot as usize].state else {
+            return false;
+        };
+        if stream.end.is_none() {
+            let (mut later, unsent) = (take(&mut stream.whole), take(&mut stream.body.frame));
+            while later.len() > unsent.len() && convert::next_message(&mut later).is_some() {}
+            stream.body.frame = Bytes::copy_from_slice(&unsent[..unsent.len() - later.len()]);
+            (stream.renewals, stream.assembler) = Default::default();
+            stream.end = Some(status.clone());
+        }
+        let rest_bytes = stream.body.held_bytes();
+        self.hold(slot, Share::Calls, rest_bytes);
+        rest_bytes > 0
     }
 
     /// Submits the renewals that have arrived.
@@ -164,6 +199,11 @@ impl<S: Sink> Calls<S> {
         if !stream.body.frame.is_empty() {
             return true;
         }
+        stream.whole = Bytes::new();
+        if let Some(status) = stream.end.clone() {
+            self.end(slot, &status);
+            return false;
+        }
         let Some(answer) = stream.renewals.next_response() else {
             match stream.has_ended && stream.renewals.is_empty() {
                 true => self.end(slot, &status::OK),
@@ -171,6 +211,10 @@ impl<S: Sink> Calls<S> {
             }
             return false;
         };
+        if stream.withheld_bytes > 0 && !stream.renewals.is_full() {
+            let bytes = take(&mut stream.withheld_bytes);
+            self.sink.extend_window(call.stream, bytes);
+        }
         let header = self.edge.public_header(answer.header);
         let frames = match answer.result {
             Ok(Response::Lease(LeaseResponse::KeptAlive(leases))) => {
@@ -189,7 +233,8 @@ impl<S: Sink> Calls<S> {
                 .unwrap_or(error.into())),
             Err(refusal) => Err(refusal.into()),
         };
-        let encoded = frames.map(|frame| stream.body = Body { frame });
+        let encoded =
+            frames.map(|frame| (stream.whole, stream.body) = (frame.clone(), Body { frame }));
         encoded.map_err(|status| self.end(slot, &status)).is_ok()
     }
 

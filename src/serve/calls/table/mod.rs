@@ -708,6 +708,9 @@ impl<S: Sink> Calls<S> {
 
     /// Ends a call with a status.
     fn end(&mut self, slot: u32, status: &Status) {
+        if self.renewal_streams > 0 && self.defer_end(slot, status) {
+            return;
+        }
         let call = self.remove_with(slot, status.code);
         if status.code != Code::Ok {
             RARE.note_error(status);

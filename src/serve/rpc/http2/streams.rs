@@ -101,7 +101,9 @@ pub(super) fn receive(
         };
         // The budgets count these bytes from here on.
         if !end && !is_waiting {
-            calls.sink.release(stream, data.len());
+            if !calls.withhold(token as u32, data.len()) {
+                calls.sink.release(stream, data.len());
+            }
         } else if is_waiting && token != PAGE && backlog.lends {
             calls.lend(token as u32, backlog.drains);
         }

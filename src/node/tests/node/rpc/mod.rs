@@ -9,6 +9,7 @@ mod http1;
 mod outcomes;
 mod overload;
 mod recipes;
+mod renewals;
 mod seeded;
 mod sockets;
 mod support;
