@@ -62,7 +62,7 @@ pub struct Edge {
     /// Source of ids that clients leave to the server.
     random: RefCell<Prng>,
     stopping: Cell<bool>,
-    /// Wakers of the connections, for the stop of the core.
+    /// Wakers of the connections, for the stop of the core and the loss of the leader.
     pub(super) connections: RefCell<Slab<Option<Waker>>>,
 }
 
@@ -200,6 +200,10 @@ impl Edge {
     pub fn stop(&self) {
         self.stopping.set(true);
         self.router.release_delayed();
+        self.wake_connections();
+    }
+
+    pub(super) fn wake_connections(&self) {
         for waker in self.connections.borrow_mut().iter_mut() {
             if let Some(waker) = waker.1.take() {
                 waker.wake();

@@ -1,4 +1,4 @@
-//! Calls that have run out of time. A connection looks for them at each tick.
+//! Calls that have run out of time. A connection looks for them at each tick, unless all its calls rest.
 
 use kontiki_engine::base::{Instant, ShardId};
 use kontiki_engine::shard::event::Caller;
@@ -45,6 +45,26 @@ impl<S: Sink> Calls<S> {
         !self.queues.is_unused()
     }
 
+    /// Returns the time until which the calls need no tick, because each only waits for an event that wakes its connection.
+    /// `None` if a call needs ticks. Visits all calls otherwise.
+    pub(crate) fn rests_until(&self) -> Option<Instant> {
+        let mut until = Instant(u64::MAX);
+        for (_, call) in &self.calls {
+            if !is_resting(call) || is_named(call) && self.lacks_user() {
+                return None;
+            }
+            until = until.min(call.deadline.unwrap_or(until));
+            // Watch streams end by the shards of their watches.
+            if call.needs_leader && !matches!(call.state, State::Stream(_)) {
+                if self.edge.ends_leaderless_streams(ShardId::ROOT) {
+                    return None;
+                }
+                self.edge.watches.wake_connections_without_leader();
+            }
+        }
+        Some(until)
+    }
+
     /// Ends calls after their deadline, those with stalled clients, and streams that lack the leader that they require.
     ///
     /// `is_alive` is set if the client responds to pings. Only then a stalled call is in the way of its connection's other
@@ -53,7 +73,6 @@ impl<S: Sink> Calls<S> {
         self.now = now;
         let is_leaderless = self.edge.ends_leaderless_streams(ShardId::ROOT);
         self.restore_windows();
-        let is_named = |call: &Call| matches!(call.caller, Caller::Token(_) | Caller::User(_));
         if let Some(&slot) = self.find(is_named).last() {
             self.find_user(slot);
         }
@@ -183,6 +202,21 @@ impl<S: Sink> Calls<S> {
                 "watches and unused streams exceed their memory budget",
             );
         }
+    }
+}
+
+fn is_named(call: &Call) -> bool {
+    matches!(call.caller, Caller::Token(_) | Caller::User(_))
+}
+
+/// Returns whether a call has nothing to send, and its client owes nothing.
+fn is_resting(call: &Call) -> bool {
+    match &call.state {
+        State::Stream(stream) => stream.body.frame.is_empty(),
+        State::Watching(body) => body.frame.is_empty(),
+        State::KeepAlives(stream) => stream.body.frame.is_empty() && stream.renewals.is_empty(),
+        State::Recipe(recipe) => recipe.body.frame.is_empty(),
+        _ => call.is_unused_stream() && call.held.0 == Share::Watches,
     }
 }
 

@@ -193,8 +193,9 @@ impl<S: Sink> Calls<S> {
         self.renewal_streams == 0 && self.session.has_used_share()
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.calls.is_empty()
+    /// Returns whether the table is so small that a visit of all calls costs nothing.
+    pub(crate) fn is_small(&self) -> bool {
+        self.calls.capacity() <= EDGE_IDLE_CALLS_MAX
     }
 
     /// Returns whether there may be more to send in the next pass.
@@ -695,7 +696,7 @@ impl<S: Sink> Calls<S> {
     /// attempt may only ask. Light connections do not ask.
     fn find_user(&mut self, slot: u32) {
         let caller = &self.calls[slot as usize].caller;
-        if self.user.is_some() || self.held.iter().all(|held| held.bytes() < GROUP_STEP_BYTES) {
+        if !self.lacks_user() {
             return;
         }
         let source = self.edge.observer.with_user(self.source(slot), caller);
@@ -704,6 +705,15 @@ impl<S: Sink> Calls<S> {
             self.held.iter_mut().for_each(|held| held.regroup(groups));
             self.user = Some(name.into());
         }
+    }
+
+    /// Returns whether this connection is heavy, and is charged to no user.
+    fn lacks_user(&self) -> bool {
+        self.user.is_none()
+            && self
+                .held
+                .iter()
+                .any(|held| held.bytes() >= GROUP_STEP_BYTES)
     }
 
     /// Ends a call with a status.

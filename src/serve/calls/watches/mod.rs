@@ -22,7 +22,7 @@ mod serve;
 mod stream;
 mod unread;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -110,6 +110,8 @@ pub(super) struct Watches {
     /// Rung when a stream opens or closes, or frees memory that watches wait for. Without streams, the task of the watches
     /// has no timer.
     changed: Doorbell,
+    /// Set if resting connections have calls that require a leader. They share the timer of that task.
+    wakes_connections: Cell<bool>,
 }
 
 impl Watches {
@@ -145,6 +147,7 @@ impl Watches {
             core: router.core(),
             session: router.open(),
             changed: Doorbell::default(),
+            wakes_connections: Cell::new(false),
         }
     }
 
@@ -154,6 +157,13 @@ impl Watches {
             return false;
         };
         self.backlog.delays(&self.hub.borrow(), write)
+    }
+
+    /// Has the connections of this core woken once the root shard has lacked its leader for too long.
+    pub(super) fn wake_connections_without_leader(&self) {
+        if !self.wakes_connections.replace(true) {
+            self.changed.ring();
+        }
     }
 
     /// Opens the stream of a call.
@@ -679,7 +689,7 @@ impl Watches {
         }
     }
 
-    /// Asks again what the shard has refused, and ends streams that stall or lack a leader. Returns whether any stream is open.
+    /// Asks again what the shard has refused, and ends streams that stall or lack a leader. Returns whether a further look is needed.
     fn look(&self, edge: &Edge) -> bool {
         let mut hub = self.hub.borrow_mut();
         let hub = &mut *hub;
@@ -702,6 +712,11 @@ impl Watches {
                 hub.end_leaderless_streams(shard);
             }
         }
-        !hub.streams.is_empty()
+        let is_over =
+            edge.ends_leaderless_streams(ShardId::ROOT) || edge.connections.borrow().is_empty();
+        if is_over && self.wakes_connections.take() {
+            edge.wake_connections();
+        }
+        !hub.streams.is_empty() || self.wakes_connections.get()
     }
 }

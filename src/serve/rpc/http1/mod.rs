@@ -36,7 +36,7 @@ use crate::calls::connections::Client;
 use crate::calls::edge::Edge;
 use crate::limits::{
     EDGE_HTTP1_HEAD_BYTES_MAX, EDGE_HTTP1_HEADERS_MAX, EDGE_HTTP1_IDLE_MS_MAX,
-    EDGE_HTTP1_LINGER_BYTES_MAX, EDGE_HTTP1_LINGER_MS_MAX, EDGE_STALL_MS_SHORT, EDGE_TICK_MS,
+    EDGE_HTTP1_LINGER_BYTES_MAX, EDGE_HTTP1_LINGER_MS_MAX, EDGE_TICK_MS,
 };
 use crate::observe::counters::count;
 use crate::web::gateway::{self, WebSocketCall};
@@ -95,7 +95,7 @@ where
         .progress
         .stall
         .set(StallClock::started(edge.clock.now()));
-    let (mut stopping, mut is_parked) = (false, false);
+    let (mut stopping, mut is_parked, mut is_resting) = (false, false, false);
     let ended = poll_fn(|cx| {
         if !stopping && admission.is_stopping(cx) {
             stopping = true;
@@ -105,13 +105,13 @@ where
             return Poll::Ready(Some(ended));
         }
         let progress = &requests.progress;
-        if is_parked && !progress.is_between_requests() {
+        if is_parked && !progress.is_between_requests() || is_resting && !progress.is_resting() {
             // The time of a request begins with its first byte.
-            is_parked = false;
+            (is_parked, is_resting) = (false, false);
             progress.stall.set(StallClock::started(edge.clock.now()));
             timer = edge.clock.sleep(tick);
         }
-        while timer.as_mut().poll(cx).is_ready() {
+        while !is_resting && timer.as_mut().poll(cx).is_ready() {
             let stall = progress.stall(edge.clock.now());
             let (phase, is_blocked) = (progress.phase.get(), progress.is_blocked.get());
             let is_over = stall.0 >= idle
@@ -125,11 +125,10 @@ where
                 // An idle connection stays if it can: a close races with the next request, which many clients do not retry.
                 return Poll::Ready(None);
             }
-            timer = edge.clock.sleep(match phase {
-                _ if is_parked => idle,
-                Phase::Calling if !is_blocked => Duration::from_millis(EDGE_STALL_MS_SHORT),
-                _ => tick,
-            });
+            is_resting = progress.is_resting();
+            if !is_resting {
+                timer = edge.clock.sleep(if is_parked { idle } else { tick });
+            }
         }
         Poll::Pending
     })

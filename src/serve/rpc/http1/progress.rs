@@ -44,6 +44,11 @@ impl Progress {
         self.phase.get() == Phase::Idle && !self.has_request.get() && !self.is_blocked.get()
     }
 
+    /// Returns whether the connection only waits for its call, and so needs no timer.
+    pub(super) fn is_resting(&self) -> bool {
+        self.phase.get() == Phase::Calling && !self.is_blocked.get()
+    }
+
     /// Reads the stall clock at a tick.
     pub(super) fn stall(&self, now: Instant) -> Stall {
         let waits_for_server =

@@ -15,7 +15,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use kontiki_engine::base::Instant;
+use kontiki_engine::base::{Instant, ShardId};
 use kontiki_http2::FRAME_BYTES_MAX;
 
 use self::backlog::Backlog;
@@ -62,6 +62,8 @@ pub(super) struct Http2<IO> {
     last_ping: Instant,
     now: Instant,
     began: Instant,
+    /// Time of the last look at the deadlines.
+    looked: Instant,
     liveness: Liveness,
     /// Runs while the socket takes no bytes.
     stall: StallClock,
@@ -121,6 +123,7 @@ impl<IO: Duplex> Http2<IO> {
             last_ping: Instant::default(),
             now,
             began: now,
+            looked: now,
             liveness: Liveness::heard_at(now),
             stall: StallClock::default(),
             drain_until: None,
@@ -300,17 +303,20 @@ impl<IO: Duplex> Http2<IO> {
         if !self.calls.sink.is_ready() {
             return self.began + Duration::from_millis(EDGE_FIRST_BYTES_MS_MAX);
         }
-        let busy = !self.calls.is_empty()
+        let busy = !(self.calls.is_small() || self.looked == self.now)
             || !self.calls.has_usual_windows()
             || !self.pages.is_empty()
             || self.unsent_bytes() > 0
             || self.drain_until.is_some();
-        if busy {
-            return self.now + Duration::from_millis(EDGE_TICK_MS);
-        }
+        let tick = Duration::from_millis(EDGE_TICK_MS);
+        let Some(until) = (!busy).then(|| self.calls.rests_until()).flatten() else {
+            // Calls that have rested have waited for their tick already.
+            let is_leaderless = self.edge.ends_leaderless_streams(ShardId::ROOT);
+            return if is_leaderless { self.looked } else { self.now } + tick;
+        };
         let config = &self.edge.config;
-        self.liveness
-            .due((config.keepalive_interval, config.keepalive_timeout))
+        let times = (config.keepalive_interval, config.keepalive_timeout);
+        self.liveness.due(times).min(until.max(self.looked + tick))
     }
 
     /// Ends what has run out of time.
@@ -318,6 +324,7 @@ impl<IO: Duplex> Http2<IO> {
         if !self.calls.sink.is_ready() {
             return Err(Violation("the client sent no HTTP/2 settings"));
         }
+        self.looked = self.now;
         self.count_bytes();
         let has_unsent = self.unsent_bytes() > 0;
         let stall = self.stall.read(has_unsent, self.now);

@@ -270,9 +270,11 @@ impl Exchange {
         let mut progressed = calls.take_answers(cx);
         calls.send_waiting(GATEWAY_PIECE_BYTES);
         let tick = Duration::from_millis(EDGE_TICK_MS);
-        if (self.method.shape() != Shape::Unary || calls.is_queued(0))
-            && self.edge.clock.fires(&mut self.tick, tick, cx)
-        {
+        let needs_ticks = match self.method.shape() {
+            Shape::Unary => calls.is_queued(0),
+            _ => calls.rests_until().is_none(),
+        };
+        if needs_ticks && self.edge.clock.fires(&mut self.tick, tick, cx) {
             progressed = true;
             calls.end_late(false, now);
         }

@@ -37,7 +37,8 @@ pub(crate) struct HandClock {
     now: Cell<u64>,
     /// Wakers by the end and the number of their timer.
     sleepers: RefCell<BTreeMap<(u64, u64), Waker>>,
-    timers: Cell<u64>,
+    /// Number of timers that were ever set.
+    pub(crate) timers: Cell<u64>,
 }
 
 impl HandClock {

@@ -6,25 +6,29 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use kontiki_engine::base::{ShardId, Term};
+use kontiki_engine::base::{Instant, LeaseId, ShardId, Term};
 use kontiki_engine::keyspace::events::{ChangedKeys, Event};
 use kontiki_engine::keyspace::request::KeyValue;
 use kontiki_engine::keyspace::revision::Revision;
-use kontiki_engine::shard::event::{Changes, Header, ReadRequest, Refusal, Request, Response};
+use kontiki_engine::shard::LeaderLoss;
+use kontiki_engine::shard::event::{
+    Changes, Header, LeaseResponse, ReadRequest, Refusal, Request, Response,
+};
 use kontiki_engine::shard::feed::Batch;
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::pb::etcdserverpb::watch_request::RequestUnion;
 use kontiki_replica::driver::demand::{Demand, Offer};
 use kontiki_serve::limits::{
-    EDGE_PIECE_PAUSE, EDGE_STALL_MS_SHORT, WATCH_BACKLOG_GRACE, WATCH_LEADER_LOOK,
-    WATCH_ROUND_EVENTS_MAX, WATCH_ROUND_PAUSE, WATCH_SLICE_EVENTS_MAX, WATCH_SLICE_WATCHES_MAX,
-    WATCH_STREAM_BYTES_MAX, WATCH_WRITE_DELAY_MAX, WATCHES_READING_MAX,
+    EDGE_FIRST_BYTES_MS_MAX, EDGE_PIECE_PAUSE, EDGE_STALL_MS_SHORT, WATCH_BACKLOG_GRACE,
+    WATCH_LEADER_LOOK, WATCH_ROUND_EVENTS_MAX, WATCH_ROUND_PAUSE, WATCH_SLICE_EVENTS_MAX,
+    WATCH_SLICE_WATCHES_MAX, WATCH_STREAM_BYTES_MAX, WATCH_WRITE_DELAY_MAX, WATCHES_READING_MAX,
 };
 use kontiki_serve::rpc::{EdgeConfig, serve_watches};
 use prost::Message;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinHandle;
 
-use super::support::{Core, Reply, call, frame, head, run, settle, with_time};
+use super::support::{Core, Reply, call, finish, frame, head, run, settle, with_time};
 
 /// First revision that a test writes.
 const FIRST: i64 = 43;
@@ -583,6 +587,72 @@ fn crowded_round_paused_all_watches() {
         rig.deliver(offers.remove(0).1).await;
         with_time(&rig.core, other.check_changes(FIRST + 1, FIRST + 2)).await;
         assert_eq!(rig.questions.get(), WATCHES);
+    });
+}
+
+/// Goal: idle connections with a watch or a stream of renewals set no timer in each second, and still end without a leader.
+#[test]
+fn idle_connections_woke_each_second() {
+    const SECONDS: u64 = 50;
+    run(async {
+        let config = EdgeConfig::default();
+        let leaders = Arc::clone(&config.leaders);
+        let core = Core::start(config, |request| {
+            Some(Ok(match request {
+                Request::Read(_) => Response::Changes(Box::new(read(&[], FIRST))),
+                _ => Response::Lease(LeaseResponse::KeptAlive(vec![(LeaseId(1), 60)])),
+            }))
+        });
+        tokio::task::spawn_local(serve_watches(Rc::clone(&core.edge)));
+        let watch = frame(&pb::WatchRequest {
+            request_union: Some(RequestUnion::CreateRequest(Default::default())),
+        });
+        let renewal = frame(&pb::LeaseKeepAliveRequest { id: 1 });
+        let mut streams = Vec::new();
+        for (path, message) in [("Watch/Watch", watch), ("Lease/LeaseKeepAlive", renewal)] {
+            // Only a small table of calls is checked in each turn.
+            for count in [1, 1, 1, 20] {
+                let (mut client, _) = core.client().await;
+                for _ in 0..count {
+                    let mut head = head(&format!("/etcdserverpb.{path}"));
+                    head.headers_mut()
+                        .insert("hasleader", "true".parse().unwrap());
+                    let (response, mut requests) = client.send_request(head, false).unwrap();
+                    requests.send_data(message.clone(), false).unwrap();
+                    streams.push((requests, tokio::task::spawn_local(finish(response))));
+                    client = client.ready().await.unwrap();
+                }
+            }
+        }
+        let (mut json, _server) = core.connect(1 << 16);
+        let body = r#"{"create_request":{"key":"YQ=="}}"#;
+        let request = format!(
+            "POST /v3/watch HTTP/1.1\r\nHost: h\r\nGrpc-Metadata-Hasleader: true\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        json.write_all(request.as_bytes()).await.unwrap();
+        let pass = async |seconds| {
+            settle().await;
+            for _ in 0..seconds {
+                core.clock.advance(Duration::from_secs(1));
+                settle().await;
+            }
+            core.clock.timers.get()
+        };
+        // Each connection began with a timer for its first bytes.
+        let before = pass(EDGE_FIRST_BYTES_MS_MAX / 1_000 + 1).await;
+        // The watches of the core have one timer.
+        assert_eq!(pass(SECONDS).await - before, SECONDS);
+        leaders.observe(ShardId::ROOT, Term(7), LeaderLoss::EndsStreams, Instant(1));
+        pass(1).await;
+        for (_, reply) in streams {
+            let reply = reply.await.unwrap().unwrap();
+            assert_eq!(reply.message, "etcdserver: no leader");
+        }
+        let mut text = Vec::new();
+        while !String::from_utf8_lossy(&text).contains("etcdserver: no leader") {
+            assert_ne!(json.read_buf(&mut text).await.unwrap(), 0);
+        }
     });
 }
 
