@@ -14,6 +14,7 @@ use kontiki_engine::shard::event::{AlarmKind, Caller, LocalRequest, Request, Res
 use kontiki_engine::shard::figures::Figures;
 use kontiki_etcd::api::json;
 use kontiki_etcd::api::status::{self, Status as RpcStatus};
+use kontiki_runtime::io::background::OwnCpu;
 use kontiki_runtime::io::pool::Pool;
 use rustix::process::{Resource, getrlimit};
 
@@ -30,9 +31,9 @@ use crate::observe::counters::count;
 use crate::observe::metrics::RARE;
 use crate::wire::grpc::is_v2_path;
 
-pub(crate) static SCRAPES: Pool = Pool::new("metrics");
+pub(crate) static SCRAPES: Pool = Pool::with_own_cpu("metrics", OwnCpu::Avoided);
 /// A recording may have megabytes, and must not delay a scrape.
-static RECORDINGS: Pool = Pool::new("recordings");
+static RECORDINGS: Pool = Pool::with_own_cpu("recordings", OwnCpu::Avoided);
 
 /// Request for a page.
 #[derive(Clone, Copy, Debug)]

@@ -1,10 +1,12 @@
 //! Series of calls: the counters of all cores, added up.
 
+use std::sync::LazyLock;
+
 use kontiki_etcd::api::method::Method;
 use kontiki_etcd::api::status::Code;
-use prometheus::proto::{Bucket, Histogram, MetricType};
+use prometheus::proto::MetricType;
 
-use super::{CALL_LABELS, COUNTER, Metrics, Sheet, call_labels};
+use super::{CALL_LABELS, COUNTER, Metrics, Sheet, call_labels, write_line};
 use crate::observe::counters::{Counter, Durations, EdgeCounters, Stages};
 
 type Labels<'a> = &'a [(&'a str, &'a str)];
@@ -22,6 +24,13 @@ const TIMED: [(Method, &str); 4] = [
         "etcd_disk_backend_defrag_duration_seconds",
     ),
 ];
+
+/// Upper bounds of the buckets, as labels.
+static BOUNDS: LazyLock<Vec<String>> = LazyLock::new(|| {
+    let seconds = |at| ((Durations::FIRST_BOUND_MICROS << at) as f64 / 1e6).to_string();
+    let finite = (0..Durations::BOUNDS).map(seconds);
+    finite.chain(["+Inf".to_owned()]).collect()
+});
 
 /// Page that is being filled from the counters.
 pub(super) struct CallSeries<'a> {
@@ -93,8 +102,8 @@ impl CallSeries<'_> {
         labels: Labels<'_>,
         of: impl Fn(&EdgeCounters) -> &Counter,
     ) {
-        self.sheet
-            .add(COUNTER, name, help, labels, self.metrics.sum(of) as f64);
+        let text = self.sheet.family(COUNTER, name, help);
+        write_line(text, [name, ""], labels, self.metrics.sum(of));
     }
 
     fn failures(&mut self, name: &'static str, labels: Labels<'_>, method: Method) {
@@ -125,25 +134,15 @@ impl CallSeries<'_> {
         labels: Labels<'_>,
         of: impl Fn(&EdgeCounters) -> &Durations,
     ) {
-        let mut count = 0;
-        let buckets = (0..Durations::BOUNDS).map(|at| {
+        let text = self.sheet.family(MetricType::HISTOGRAM, name, help);
+        let (mut count, mut with_bound) = (0, [labels, &[("le", "")]].concat());
+        for (at, bound) in BOUNDS.iter().enumerate() {
             count += self.metrics.sum(|core| &of(core).buckets[at]);
-            let mut bucket = Bucket::default();
-            bucket.set_cumulative_count(count);
-            bucket.set_upper_bound((Durations::FIRST_BOUND_MICROS << at) as f64 / 1e6);
-            bucket
-        });
-        let mut histogram = Histogram::default();
-        histogram.set_bucket(buckets.collect());
-        histogram.set_sample_count(
-            count
-                + self
-                    .metrics
-                    .sum(|core| &of(core).buckets[Durations::BOUNDS]),
-        );
-        histogram.set_sample_sum(self.metrics.sum(|core| &of(core).sum_micros) as f64 / 1e6);
-        self.sheet
-            .series(MetricType::HISTOGRAM, name, help, labels)
-            .set_histogram(histogram);
+            with_bound[labels.len()].1 = bound;
+            write_line(text, [name, "_bucket"], &with_bound, count);
+        }
+        let seconds = self.metrics.sum(|core| &of(core).sum_micros) as f64 / 1e6;
+        write_line(text, [name, "_sum"], labels, seconds);
+        write_line(text, [name, "_count"], labels, count);
     }
 }

@@ -7,6 +7,7 @@ mod process;
 mod rare;
 
 use std::collections::BTreeMap;
+use std::fmt::{Display, Write as _};
 use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
@@ -17,8 +18,7 @@ use kontiki_etcd::api::method::{Method, Shape};
 use kontiki_etcd::api::status::Code;
 use kontiki_etcd::api::version;
 use prometheus::core::Collector as _;
-use prometheus::proto::MetricType::{COUNTER, GAUGE};
-use prometheus::proto::{self, LabelPair, Metric, MetricFamily, MetricType};
+use prometheus::proto::MetricType::{self, COUNTER, GAUGE};
 use prometheus::{HistogramOpts, HistogramVec, TextEncoder};
 
 use self::calls::CallSeries;
@@ -65,9 +65,9 @@ pub struct Metrics {
 /// Type, name, help and value of a series.
 type Row = (MetricType, &'static str, &'static str, u64);
 
-/// Series of one page, by name.
+/// Text of one page, by the name of its series. The library's structures would cost a dozen allocations for each line.
 #[derive(Default)]
-struct Sheet(BTreeMap<&'static str, MetricFamily>);
+struct Sheet(BTreeMap<&'static str, String>);
 
 impl Metrics {
     #[must_use]
@@ -324,15 +324,16 @@ impl Sheet {
     fn encode(self) -> String {
         LazyLock::force(&METERS);
         LazyLock::force(&RARE);
-        let mut families: Vec<_> = self.0.into_values().chain(prometheus::gather()).collect();
+        let mut families = prometheus::gather();
         // etcd's alerts and dashboards watch the commits of its database. Here the log is all that a write commits to.
         for mut commits in METERS.log_sync.collect() {
             commits.set_name("etcd_disk_backend_commit_duration_seconds".into());
             families.push(commits);
         }
-        TextEncoder::new()
-            .encode_to_string(&families)
-            .expect("each family has a name and a series")
+        let mut texts = Vec::from_iter(self.0.into_values());
+        let shared = TextEncoder::new().encode_to_string(&families);
+        texts.push(shared.expect("each family has a name and a series"));
+        texts.concat()
     }
 
     fn add_text(&mut self, name: &'static str, label: &str, value: &str) {
@@ -396,38 +397,54 @@ impl Sheet {
         labels: &[(&str, &str)],
         value: f64,
     ) {
-        let series = self.series(kind, name, help, labels);
-        if kind == COUNTER {
-            let mut counter = proto::Counter::default();
-            counter.set_value(value);
-            series.set_counter(counter);
-        } else {
-            let mut gauge = proto::Gauge::default();
-            gauge.set_value(value);
-            series.set_gauge(gauge);
-        }
+        write_line(self.family(kind, name, help), [name, ""], labels, value);
     }
 
-    /// Adds a series without a value.
-    fn series(
-        &mut self,
-        kind: MetricType,
-        name: &'static str,
-        help: &str,
-        labels: &[(&str, &str)],
-    ) -> &mut Metric {
-        let pair = |&(name, value): &(&str, &str)| {
-            let mut pair = LabelPair::default();
-            pair.set_name(name.into());
-            pair.set_value(value.into());
-            pair
-        };
-        let family = self.0.entry(name).or_default();
-        family.set_name(name.into());
-        family.set_help(help.into());
-        family.set_field_type(kind);
-        family
-            .mut_metric()
-            .push_mut(Metric::from_label(labels.iter().map(pair).collect()))
+    /// Returns the text of the series with one name.
+    fn family(&mut self, kind: MetricType, name: &'static str, help: &str) -> &mut String {
+        self.0.entry(name).or_insert_with(|| {
+            let kind = format!("{kind:?}").to_lowercase();
+            format!("# HELP {name} {help}\n# TYPE {name} {kind}\n")
+        })
+    }
+}
+
+/// Appends a sample in Prometheus' text format. `name` ends with the suffix of a histogram's part.
+fn write_line(text: &mut String, name: [&str; 2], labels: &[(&str, &str)], value: impl Display) {
+    text.extend(name);
+    for (at, (label, value)) in labels.iter().enumerate() {
+        text.extend([if at == 0 { "{" } else { "," }, label, "=\""]);
+        if value
+            .bytes()
+            .any(|byte| matches!(byte, b'\\' | b'"' | b'\n'))
+        {
+            let value = value.replace('\\', r"\\").replace('"', "\\\"");
+            text.push_str(&value.replace('\n', r"\n"));
+        } else {
+            text.push_str(value);
+        }
+        text.push('"');
+    }
+    text.push_str(if labels.is_empty() { " " } else { "} " });
+    writeln!(text, "{value}").expect("a string takes all text");
+}
+
+#[cfg(test)]
+mod tests {
+    use prometheus::{GaugeVec, Opts};
+
+    use super::*;
+
+    /// Goal: the text of a series equals the library's, whatever its labels contain.
+    #[test]
+    fn same_text_as_the_library() {
+        for value in ["", "plain", "a\\n\"b\"\né"] {
+            let gauge = GaugeVec::new(Opts::new("name", "Help."), &["a", "b"]).unwrap();
+            gauge.with_label_values(&[value, "2"]).set(0.25);
+            let expected = TextEncoder::new().encode_to_string(&gauge.collect());
+            let mut sheet = Sheet::default();
+            sheet.add(GAUGE, "name", "Help.", &[("a", value), ("b", "2")], 0.25);
+            assert_eq!(sheet.0["name"], expected.unwrap());
+        }
     }
 }

@@ -33,9 +33,7 @@ impl Sheet {
             let line = status.lines().find_map(|line| line.strip_prefix(name))?;
             Some(1_024.0 * line.split_whitespace().next()?.parse::<f64>().ok()?)
         };
-        let open = std::fs::read_dir("/proc/self/fd")
-            .ok()
-            .map(|entries| entries.count() as f64);
+        let open = open_descriptors().map(|count| count as f64);
         let limit = getrlimit(Resource::Nofile)
             .current
             .map(|limit| limit as f64);
@@ -73,6 +71,15 @@ impl Sheet {
                 seconds,
             );
         }
+    }
+}
+
+/// Since Linux 6.2, the size of the directory is their number. Listing it takes a microsecond for each connection.
+fn open_descriptors() -> Option<u64> {
+    const PATH: &str = "/proc/self/fd";
+    match std::fs::metadata(PATH).ok()?.len() {
+        0 => Some(std::fs::read_dir(PATH).ok()?.count() as u64),
+        count => Some(count),
     }
 }
 
