@@ -115,6 +115,8 @@ pub const EDGE_HTTP1_LINGER_BYTES_MAX: usize = 16 * MIB as usize;
 pub const EDGE_HTTP1_LINGER_MS_MAX: u64 = 2_000;
 /// An HTTP/1.1 connection is closed if its client stalls this long, or if it is idle this long while connections are scarce.
 pub const EDGE_HTTP1_IDLE_MS_MAX: u64 = 30_000;
+/// Users whose last right password a member remembers.
+pub const KNOWN_PASSWORDS_MAX: usize = 16_384;
 /// Calls for locks and elections of one core, with those that are leaving a queue after their end.
 pub const RECIPES_MAX: usize = 65_536;
 /// Memory of one such call, beside copies of its message.

@@ -555,7 +555,7 @@ pub const AUTH_MERGED_BYTES_MAX: usize = 16 * MIB as usize;
 pub const AUTH_LEASE_LOOKUPS_MAX: usize = 65_536;
 /// Size of a password's hash that a client sends. bcrypt's has 60 bytes.
 pub const AUTH_HASH_BYTES_MAX: usize = 128;
-/// Simple tokens that a member knows. A further login ends one of them, and that client logs in again.
+/// Simple tokens that a member knows. A further login ends one of the user with the most, whose client logs in again.
 pub const AUTH_TOKENS_MAX: usize = 262_144;
 /// Simple tokens that are checked for their age at each tick.
 pub const AUTH_TOKENS_PER_TICK: usize = 128;

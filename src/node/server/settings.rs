@@ -204,6 +204,7 @@ pub(super) fn edge_config(
         is_learner: Arc::default(),
         demand: Arc::new(Demand::new(core_count, prefixes.shard_count())),
         leaders: Arc::default(),
+        passwords: Arc::default(),
         milestones: Arc::default(),
         serves_json: config.flags.is_on("enable-grpc-gateway"),
         serves_v2: config.flags.is_on("enable-v2"),

@@ -15,6 +15,7 @@ use kontiki_runtime::io::spread::Loads;
 
 use super::backups::Backups;
 use super::callers::SignedTokens;
+use super::recipes::KnownPasswords;
 use super::relay::MigrationSource;
 use crate::budget::ClientMemory;
 use crate::limits::{
@@ -100,6 +101,7 @@ pub struct EdgeConfig {
     pub signed_tokens: Option<Arc<SignedTokens>>,
     /// `--bcrypt-cost`, 4 to 31.
     pub bcrypt_cost: u32,
+    pub passwords: Arc<KnownPasswords>,
     /// `--enable-grpc-gateway`.
     pub serves_json: bool,
     /// `--enable-v2`.
@@ -146,6 +148,7 @@ impl Default for EdgeConfig {
             prefixes: Prefixes::default(),
             signed_tokens: None,
             bcrypt_cost: 10,
+            passwords: Arc::default(),
             serves_json: true,
             serves_v2: false,
             console: None,

@@ -55,7 +55,7 @@ pub struct Edge {
     pub(crate) spread: Spread,
     /// Users of the v2 API by the digest of their credentials. The shard rejects one whose password has changed since.
     pub(crate) logins: RefCell<BTreeMap<TokenDigest, Principal>>,
-    pub(crate) login_turns: LoginTurns,
+    pub(super) login_turns: LoginTurns,
     pub(super) checked_tokens: RefCell<CheckedTokens>,
     pub notes: Notes,
     pub(super) partial_calls: PartialCalls,

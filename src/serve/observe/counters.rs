@@ -127,6 +127,8 @@ pub struct EdgeCounters {
     pub(crate) slow_writes: Counter,
     pub(crate) slow_reads: Counter,
     pub(crate) failed_logins: Counter,
+    /// Logins that needed bcrypt.
+    pub password_checks: Counter,
     /// Responses of `/health`.
     pub(crate) healthy: Counter,
     pub(crate) unhealthy: Counter,

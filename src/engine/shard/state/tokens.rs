@@ -3,7 +3,9 @@
 //! Logins arrive through the log, so every member learns their tokens; only a member with deleted files keeps its own.
 //! The time of the last use is this member's own. Tokens are in no checkpoint and end with the process; their clients log in again.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::Instant;
@@ -12,12 +14,23 @@ use crate::keyspace::auth::{Change, Principal, Proof, TokenDigest};
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tokens {
-    /// User and last use of each token.
-    known: BTreeMap<TokenDigest, (Principal, Instant)>,
-    /// The same tokens, in the order in which their age is checked.
-    round: VecDeque<TokenDigest>,
+    known: BTreeMap<TokenDigest, Token>,
+    /// Tokens of each user, by the number of their login.
+    of_users: BTreeMap<Arc<str>, BTreeMap<u64, TokenDigest>>,
+    /// These users by their number of tokens. The last one loses a token if there are too many.
+    counts: BTreeSet<(usize, Arc<str>)>,
+    logins: u64,
+    /// Last token whose age was checked.
+    checked: Option<TokenDigest>,
     /// Time of the last tick.
     now: Instant,
+}
+
+#[derive(Clone, Debug)]
+struct Token {
+    user: Principal,
+    login: u64,
+    used: Instant,
 }
 
 impl Tokens {
@@ -40,25 +53,30 @@ impl Tokens {
         }
     }
 
-    pub(crate) fn insert(&mut self, token: TokenDigest, user: Principal) {
-        if self.known.insert(token, (user, self.now)).is_none() {
-            self.round.push_back(token);
-        }
-        if self.round.len() > AUTH_TOKENS_MAX
-            && let Some(first) = self.round.pop_front()
+    pub(crate) fn insert(&mut self, token: TokenDigest, mut user: Principal) {
+        self.remove(token);
+        self.logins += 1;
+        let (login, used) = (self.logins, self.now);
+        user.name = self.change_tokens(&user.name, |tokens| tokens.insert(login, token));
+        self.known.insert(token, Token { user, login, used });
+        if self.known.len() > AUTH_TOKENS_MAX
+            && let Some((_, name)) = self.counts.last()
+            && let Some((_, &oldest)) = self.of_users[name].first_key_value()
         {
-            self.known.remove(&first);
+            self.remove(oldest);
         }
     }
 
     pub(crate) fn clear(&mut self) {
-        self.known.clear();
-        self.round.clear();
+        *self = Tokens {
+            now: self.now,
+            ..Tokens::default()
+        };
     }
 
     /// Returns the user of a token that was used within `ttl`, and notes the use.
     pub(crate) fn use_token(&mut self, token: TokenDigest, ttl: Duration) -> Option<Principal> {
-        let (user, used) = self.known.get_mut(&token)?;
+        let Token { user, used, .. } = self.known.get_mut(&token)?;
         (self.now.since(*used) <= ttl).then(|| {
             *used = self.now;
             user.clone()
@@ -68,18 +86,38 @@ impl Tokens {
     /// Moves the time on, and frees some tokens that were not used within `ttl`.
     pub(crate) fn tick(&mut self, now: Instant, ttl: Duration) {
         self.now = now;
-        for _ in 0..self.round.len().min(AUTH_TOKENS_PER_TICK) {
-            let token = self.round.pop_front().expect("counted before");
-            if self
-                .known
-                .get(&token)
-                .is_some_and(|(_, used)| now.since(*used) <= ttl)
-            {
-                self.round.push_back(token);
-            } else {
-                self.known.remove(&token);
+        for _ in 0..self.known.len().min(AUTH_TOKENS_PER_TICK) {
+            let after = self.checked.map_or(Bound::Unbounded, Bound::Excluded);
+            let next = self.known.range((after, Bound::Unbounded)).next();
+            let (&token, found) = next.or(self.known.first_key_value()).expect("counted");
+            self.checked = Some(token);
+            if now.since(found.used) > ttl {
+                self.remove(token);
             }
         }
+    }
+
+    fn remove(&mut self, token: TokenDigest) {
+        if let Some(Token { user, login, .. }) = self.known.remove(&token) {
+            self.change_tokens(&user.name, |tokens| tokens.remove(&login));
+        }
+    }
+
+    /// Changes the tokens of a user. Returns the copy of its name that they share.
+    fn change_tokens<T>(
+        &mut self,
+        name: &Arc<str>,
+        change: impl FnOnce(&mut BTreeMap<u64, TokenDigest>) -> T,
+    ) -> Arc<str> {
+        let found = self.of_users.remove_entry(name);
+        let (name, mut tokens) = found.unwrap_or_else(|| (Arc::clone(name), BTreeMap::new()));
+        self.counts.remove(&(tokens.len(), Arc::clone(&name)));
+        change(&mut tokens);
+        if !tokens.is_empty() {
+            self.counts.insert((tokens.len(), Arc::clone(&name)));
+            self.of_users.insert(Arc::clone(&name), tokens);
+        }
+        name
     }
 }
 
@@ -102,6 +140,27 @@ mod tests {
             tokens.tick(Instant::default() + Duration::from_secs(seconds), ttl);
             assert_eq!(tokens.use_token(token, ttl).is_some(), is_valid);
         }
-        assert!(tokens.known.is_empty() && tokens.round.is_empty());
+        assert!(tokens.known.is_empty() && tokens.of_users.is_empty() && tokens.counts.is_empty());
+    }
+
+    /// Goal: a flood of logins ends the oldest tokens of its own user, and none of another user, earlier or later.
+    #[test]
+    fn flood_evicts_its_own_tokens() {
+        let mut tokens = Tokens::default();
+        let token = |number: usize| TokenDigest::of(&number.to_le_bytes());
+        let last = AUTH_TOKENS_MAX + 9;
+        for number in 0..=last {
+            let is_polite = number == 0 || number == last;
+            tokens.apply(&Change::Login {
+                user: if is_polite { "ann" } else { "flood" }.into(),
+                token: token(number),
+                revision: 1,
+            });
+        }
+        assert_eq!(tokens.known.len(), AUTH_TOKENS_MAX);
+        for (number, is_valid) in [(0, true), (10, false), (11, true), (last, true)] {
+            let user = tokens.use_token(token(number), Duration::MAX);
+            assert_eq!(user.is_some(), is_valid, "{number}");
+        }
     }
 }

@@ -5,6 +5,7 @@
 
 mod election;
 mod hash;
+mod known_passwords;
 mod lock;
 mod login_turns;
 mod passwords;
@@ -39,8 +40,8 @@ use kontiki_etcd::api::pb::etcdserverpb::watch_request::RequestUnion;
 use kontiki_etcd::api::status::{self, Code, Status};
 use kontiki_etcd::api::{form, forward};
 
+pub(crate) use self::known_passwords::KnownPasswords;
 pub(crate) use self::login_turns::LoginTurns;
-pub(crate) use self::passwords::HASHING;
 pub use self::passwords::{hash_password, is_password};
 use super::ask::ShardClient;
 use super::edge::Edge;

@@ -19,7 +19,7 @@ use super::Run;
 /// Comparisons of one login while its user's password keeps being set.
 const LOGIN_ATTEMPTS_MAX: usize = 4;
 
-pub(crate) static HASHING: Pool = Pool::new("passwords");
+pub(super) static HASHING: Pool = Pool::new("passwords");
 
 /// Returns the hash to store for a password. Takes long.
 pub fn hash_password(password: &str, cost: u32, salt: [u8; 16]) -> Vec<u8> {
@@ -107,18 +107,10 @@ impl Run {
         let (header, Response::Auth(AuthResponse::Password { hash, revision })) = answer else {
             return Err(status::WRONG_ANSWER);
         };
-        let turn =
-            self.edge
-                .login_turns
-                .take(user, self.shard.source.address, Pool::thread_count());
-        let _turn = self
-            .until_ended(async { turn.await.ok_or_else(|| self.busy()) })
-            .await?;
-        let compare = move || is_password(&password, &hash);
-        Ok(self
-            .in_background(compare)
-            .await?
-            .then_some((header, revision)))
+        let client = (user, self.shard.source.address);
+        let compared = self.edge.is_password(client, password, hash);
+        let is_right = self.until_ended(async { compared.await.map_err(|_| self.busy()) });
+        Ok(is_right.await?.then_some((header, revision)))
     }
 
     pub(super) async fn add_user(&self, given: Credentials) -> Result<Bytes, Status> {

@@ -228,6 +228,7 @@ impl Metrics {
             (COUNTER, "etcd_server_slow_apply_total", "Writes that were executed in more than 100 ms.", self.sum(|core| &core.slow_writes)),
             (COUNTER, "etcd_server_slow_read_indexes_total", "Reads that were executed in more than 500 ms.", self.sum(|core| &core.slow_reads)),
             (GAUGE, "etcd_disk_defrag_inflight", "Always 0: there is no database file to defragment.", 0),
+            (COUNTER, "kontiki_password_checks_total", "Logins that needed bcrypt.", self.sum(|core| &core.password_checks)),
             (COUNTER, "kontiki_failed_logins_total", "Logins with a wrong user or password.", self.sum(|core| &core.failed_logins)),
         ]
     }

@@ -8,11 +8,9 @@ use kontiki_engine::shard::event::{
     AuthQuery, AuthResponse, Caller, Header, LocalRequest, Refusal, Request, Response,
 };
 use kontiki_etcd::api::status::Status;
-use kontiki_runtime::io::pool::Pool;
 
 use super::Call;
 use crate::calls::ask::ShardClient;
-use crate::calls::recipes::{HASHING, is_password};
 use crate::limits::V2_LOGINS_MAX;
 use crate::observe::observer::{Source, UNOBSERVED};
 
@@ -81,12 +79,8 @@ impl Call {
         let Response::Auth(AuthResponse::Password { hash, revision }) = response else {
             return Err(AuthError::LoginFailed.into());
         };
-        let turns = &self.edge.login_turns;
-        let _turn = turns
-            .take(user, self.shard.source.address, Pool::thread_count())
-            .await
-            .ok_or(Refusal::TooManyRequests)?;
-        match HASHING.run(move || is_password(&password, &hash)).await {
+        let client = (user, self.shard.source.address);
+        match self.edge.is_password(client, password, hash).await {
             Ok(true) => Ok(revision),
             Ok(false) => Err(AuthError::LoginFailed.into()),
             Err(_) => Err(Refusal::TooManyRequests),

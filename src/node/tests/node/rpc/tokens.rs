@@ -1,10 +1,12 @@
 //! Tokens of logins and calls that overlap with a change.
 
+use std::cell::RefCell;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_engine::keyspace::auth::AuthError;
-use kontiki_engine::shard::event::{AuthResponse, Caller, Changes, Response};
+use kontiki_engine::shard::event::{AuthResponse, Caller, Changes, Request, Response};
 use kontiki_etcd::api::jwt::{Claims, Jwt};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::pb::etcdserverpb::watch_request::RequestUnion;
@@ -96,4 +98,46 @@ fn password_is_set_during_login() {
         });
         assert_eq!(reply.message, error);
     }
+}
+
+/// Goal: only the first login of a user needs bcrypt, on any core. A wrong password needs it, and so does the next login of
+/// that user. A changed password stops working at once.
+#[test]
+fn repeated_logins_need_no_bcrypt() {
+    let hash = |text| bcrypt::hash(text, 4).unwrap().into_bytes();
+    run(async {
+        let (config, stored) = (EdgeConfig::default(), Rc::new(RefCell::new(hash("old"))));
+        let cores = [(); 2].map(|()| {
+            let stored = Rc::clone(&stored);
+            let core = Core::start(config.clone(), move |request| {
+                let (hash, revision) = (stored.borrow().clone(), 1);
+                Some(Ok(match request {
+                    Request::Read(_) => Response::Auth(AuthResponse::Password { hash, revision }),
+                    _ => Response::Permitted,
+                }))
+            });
+            tokio::task::spawn_local(kontiki_serve::rpc::serve_recipes(core.edge.clone()));
+            core
+        });
+        // Returns whether the login succeeds, and its checks with bcrypt.
+        let log_in = async |core: usize, name: &str, password: &str| {
+            let checks = &cores[core].edge.counters().password_checks;
+            let (before, (client, _server)) = (checks.get(), cores[core].client().await);
+            let (name, password) = (name.into(), password.into());
+            let login = pb::AuthenticateRequest { name, password };
+            let reply = call(&client, "/etcdserverpb.Auth/Authenticate", &login).await;
+            (reply.code == 0, checks.get() - before)
+        };
+        assert_eq!(log_in(0, "ann", "old").await, (true, 1));
+        assert_eq!(log_in(1, "ann", "old").await, (true, 0));
+        assert_eq!(log_in(1, "bob", "wrong").await, (false, 1));
+        assert_eq!(log_in(0, "ann", "old").await, (true, 0));
+        assert_eq!(log_in(1, "ann", "wrong").await, (false, 1));
+        assert_eq!(log_in(1, "ann", "wrong").await, (false, 1));
+        assert_eq!(log_in(0, "ann", "old").await, (true, 1));
+        stored.replace(hash("new"));
+        assert_eq!(log_in(0, "ann", "old").await, (false, 1));
+        assert_eq!(log_in(0, "ann", "new").await, (true, 1));
+        assert_eq!(log_in(1, "ann", "new").await, (true, 0));
+    });
 }
