@@ -16,7 +16,7 @@ mod usage;
 mod v2_tree;
 
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::rc::Rc;
@@ -60,6 +60,8 @@ pub(super) struct Recipes {
     count: Cell<usize>,
     /// Token of which each running Usage call has a copy.
     usage_calls: Rc<()>,
+    /// Key of the newest call in each queue of a lock or an election, while that call waits.
+    last_in_queue: RefCell<BTreeMap<Bytes, Bytes>>,
 }
 
 type Running = Pin<Box<dyn Future<Output = ()>>>;
@@ -100,6 +102,7 @@ impl Recipes {
             shard: ShardClient::new(Rc::clone(edge), caller).serving(link.place.source.clone()),
             edge: Rc::clone(edge),
             link: Rc::clone(&link),
+            queued: Cell::new(None),
         };
         let running = async move {
             let result = run.serve(recipe).await;
@@ -246,6 +249,8 @@ struct Run {
     edge: Rc<Edge>,
     shard: ShardClient,
     link: Rc<Link>,
+    /// Queue and key that the call has put into [`Recipes::last_in_queue`].
+    queued: Cell<Option<(Bytes, Bytes)>>,
 }
 
 impl Run {

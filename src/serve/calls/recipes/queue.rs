@@ -1,4 +1,9 @@
 //! Queue of a lock or an election: one key for each lease, of which the oldest has its turn.
+//!
+//! A search for the oldest key, or for the next older one, reads the whole queue. But any older key proves that a call has
+//! to wait. So a new call first waits for the key of the previous call on its core, and searches only once that is gone.
+
+use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
 use futures_lite::future::or;
@@ -27,6 +32,8 @@ pub(super) struct Place {
     pub(super) value_before: Option<Bytes>,
     /// Set if no older key was in the queue.
     is_first: bool,
+    /// Key of the previous call on this core, if it was in the queue at `revision`.
+    previous: Option<Bytes>,
 }
 
 /// Lease of a call.
@@ -94,12 +101,20 @@ pub(super) fn deletion(key: &Bytes) -> DeleteRangeRequest {
     }
 }
 
-/// Returns the transaction that puts a key into a queue, unless it is there, and reads the oldest one.
-fn joining(queue: &KeyRange, key: &Bytes, lease: LeaseId, value: Bytes) -> TxnRequest {
-    let own = RangeRequest {
+/// Returns the transaction that puts a key into a queue, unless it is there. It reads the oldest key, or for a new one
+/// the key `previous`.
+fn joining(
+    queue: &KeyRange,
+    key: &Bytes,
+    previous: Option<&Bytes>,
+    lease: LeaseId,
+    value: Bytes,
+) -> TxnRequest {
+    let read = |key| RangeRequest {
         range: only(key),
         ..RangeRequest::default()
     };
+    let (own, older) = (read(key), previous.map_or_else(|| oldest(queue), read));
     let put = PutRequest {
         key: key.clone(),
         value,
@@ -109,14 +124,22 @@ fn joining(queue: &KeyRange, key: &Bytes, lease: LeaseId, value: Bytes) -> TxnRe
     TxnRequest {
         // Zero for a key that does not exist.
         compare: vec![created_by(key, 0)],
-        success: vec![RequestOp::Put(put), RequestOp::Range(oldest(queue))],
+        success: vec![RequestOp::Put(put), RequestOp::Range(older)],
         failure: vec![RequestOp::Range(own), RequestOp::Range(oldest(queue))],
     }
 }
 
 /// Returns the place that a transaction of [`joining`] has found or made.
-fn joined(queue: KeyRange, key: Bytes, header: &Header, response: TxnResponse) -> Option<Place> {
-    let [own, oldest] = response.responses.try_into().ok()?;
+fn joined(
+    queue: KeyRange,
+    key: Bytes,
+    previous: Option<Bytes>,
+    header: &Header,
+    response: TxnResponse,
+) -> Option<Place> {
+    let [own, older] = response.responses.try_into().ok()?;
+    let (older, previous) = (first(older), previous.filter(|_| response.succeeded));
+    let created = older.map(|older| older.create_revision);
     let (revision, value_before) = if response.succeeded {
         (header.revision, None)
     } else {
@@ -128,7 +151,8 @@ fn joined(queue: KeyRange, key: Bytes, header: &Header, response: TxnResponse) -
         key,
         revision,
         value_before,
-        is_first: first(oldest).is_none_or(|oldest| oldest.create_revision == revision),
+        is_first: previous.is_none() && created.is_none_or(|created| created == revision),
+        previous: previous.filter(|_| created.is_some()),
     })
 }
 
@@ -171,6 +195,12 @@ impl Run {
     ) -> Result<T, Status> {
         let lease = self.lease(id).await?;
         let result = call(&lease).await;
+        if let Some((queue, key)) = self.queued.take()
+            && let Entry::Occupied(last) = self.edge.recipes.last_in_queue.borrow_mut().entry(queue)
+            && *last.get() == key
+        {
+            last.remove();
+        }
         if result.is_err() && lease.renewals.is_some() {
             self.clean_up(LeaseRequest::Revoke(lease.id).into()).await;
         }
@@ -208,10 +238,14 @@ impl Run {
     ) -> Result<(Header, Place), Status> {
         let queue = queue(name);
         let key = key(&queue, lease.id);
-        let transaction = joining(&queue, &key, lease.id, value);
+        let last = &self.edge.recipes.last_in_queue;
+        let previous = last.borrow_mut().insert(queue.key.clone(), key.clone());
+        let previous = previous.filter(|previous| *previous != key);
+        self.queued.set(Some((queue.key.clone(), key.clone())));
+        let transaction = joining(&queue, &key, previous.as_ref(), lease.id, value);
         let (header, response) = self.change(transaction).await?;
-        let place = joined(queue, key, &header, response).ok_or(status::WRONG_ANSWER)?;
-        Ok((header, place))
+        let place = joined(queue, key, previous, &header, response);
+        Ok((header, place.ok_or(status::WRONG_ANSWER)?))
     }
 
     /// Waits for the turn of a place. Returns none if it was the first one from the start, otherwise the header of the last
@@ -238,6 +272,10 @@ impl Run {
     }
 
     async fn wait(&self, place: &Place) -> Result<(Header, bool), Status> {
+        if let Some(previous) = &place.previous {
+            self.next_changes(only(previous), place.revision + 1, &[FilterType::Noput])
+                .await?;
+        }
         loop {
             let looked = self.insist(looking(place).into()).await?;
             let (header, response) = transaction_response(looked)?;
@@ -333,7 +371,7 @@ mod tests {
                 succeeded,
                 responses: vec![range(own), range(&[oldest])],
             };
-            let place = joined(queue(b"l"), Bytes::new(), &header, response).unwrap();
+            let place = joined(queue(b"l"), Bytes::new(), None, &header, response).unwrap();
             let was_there = place.value_before.is_some();
             assert_eq!((place.revision, was_there, place.is_first), expected);
         };
@@ -341,7 +379,24 @@ mod tests {
         check(true, &[], 7, (9, false, false));
         check(false, &[7], 7, (7, true, true));
         check(false, &[7], 5, (7, true, false));
+        // Without the previous key, other older ones may still exist. A lease that joins again has read the oldest.
+        for (succeeded, older, expected) in [
+            (true, &[8][..], (false, true)),
+            (true, &[], (false, false)),
+            (false, &[7], (true, false)),
+        ] {
+            let response = TxnResponse {
+                succeeded,
+                responses: vec![range(&[7]), range(older)],
+            };
+            let previous = Some("l/1".into());
+            let place = joined(queue(b"l"), Bytes::new(), previous, &header, response).unwrap();
+            assert_eq!((place.is_first, place.previous.is_some()), expected);
+        }
         let nothing = TxnResponse::default();
-        assert_eq!(joined(queue(b"l"), Bytes::new(), &header, nothing), None);
+        assert_eq!(
+            joined(queue(b"l"), Bytes::new(), None, &header, nothing),
+            None
+        );
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use h2::client::ResponseFuture;
 use kontiki_engine::keyspace::request::{
-    KeyValue, PutResponse, RangeResponse, ResponseOp, TxnResponse,
+    KeyValue, PutResponse, RangeResponse, RequestOp, ResponseOp, TxnResponse,
 };
 use kontiki_engine::shard::event::{
     Changes, LeaseRequest, LeaseResponse, ReadRequest, Refusal, Request, Response, WriteRequest,
@@ -81,12 +81,16 @@ fn respond(queue: Queue, request: &Request) -> (&'static str, Result<Response, R
             LeaseRequest::Revoke(_) => ("revoke", lease(LeaseResponse::Revoked)),
             LeaseRequest::TimeToLive { .. } => panic!("{request:?}"),
         },
-        Request::Write(WriteRequest::Txn(_)) => {
+        Request::Write(WriteRequest::Txn(txn)) => {
+            let reads_one = matches!(&txn.success[1], RequestOp::Range(read) if read.range.range_end.is_empty());
             let put = ResponseOp::Put {
                 revision: 42,
                 response: PutResponse::default(),
             };
-            ("join", transaction([put, range(1)]))
+            (
+                if reads_one { "join behind" } else { "join" },
+                transaction([put, range(1)]),
+            )
         }
         Request::Read(ReadRequest::Txn(_)) => {
             let found = match queue {
@@ -186,6 +190,22 @@ fn lease_of_the_server() {
         rig.check_asked(&[]).await;
         assert_eq!(rig.core.edge.held_bytes(), 0);
         assert!(!rig.demand.has_watches(kontiki_engine::base::ShardId::ROOT));
+    });
+}
+
+/// Goal: a call behind another one of its core does not search the queue. Once that call has gone, the next one does.
+#[test]
+fn each_waiter_read_the_whole_queue() {
+    run(async {
+        let rig = Rig::start(Queue::Held);
+        let _first = rig.lock().await;
+        rig.check_asked(&["grant", "join", "look"]).await;
+        let second = rig.lock().await;
+        rig.check_asked(&["grant", "join behind"]).await;
+        drop(second);
+        rig.check_asked(&["revoke"]).await;
+        let _third = rig.lock().await;
+        rig.check_asked(&["grant", "join", "look"]).await;
     });
 }
 
