@@ -19,8 +19,8 @@ const MERGE_STEPS: usize = 2;
 /// Counted size of a set of roles in the cache, beside its permissions.
 const SET_BYTES: usize = 2_048;
 
-/// Identity of a set of roles, with a constant size: the XOR of the SHA-256 of their names. Only root names and grants
-/// roles, so a crafted collision would give it nothing.
+/// Identity of a set of roles, with a constant size: the XOR of the SHA-256 of their names. A collision needs hundreds
+/// of chosen names. Only root names and grants roles, and it needs no collision to grant a permission.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct RoleSet([u8; 32]);
 
@@ -33,7 +33,7 @@ impl RoleSet {
     }
 }
 
-/// Merged permissions of the users with recent requests.
+/// Merged permissions of the sets of roles with recent requests.
 #[derive(Debug, Default)]
 pub struct MergedPermissions {
     sets: BTreeMap<RoleSet, Merged>,
