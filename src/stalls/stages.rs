@@ -100,14 +100,18 @@ impl Timeline {
     pub fn breakdowns(&self, span: Span) -> Vec<Breakdown> {
         let of_class = |class| {
             let all = self.members.values().flat_map(|member| &member.sampled);
-            let mut calls = Vec::from_iter(
-                all.filter(|call| call.class == class && span.contains(call.end_us)),
-            );
-            calls.sort_by_key(|call| call.length_us());
+            let calls = ordered(all, class, span);
             PERCENTS.map(|percent| self.around(class, percent, &calls))
         };
         let all = [Class::Write, Class::Read].into_iter().flat_map(of_class);
         all.flatten().collect()
+    }
+
+    /// Returns the stages of one member's median write.
+    #[must_use]
+    pub fn typical_write(&self, id: Id, span: Span) -> Option<Breakdown> {
+        let calls = ordered(&self.members.get(&id)?.sampled, Class::Write, span);
+        self.around(Class::Write, PERCENTS[0], &calls)
     }
 
     /// Returns whether a member has sampled a call.
@@ -151,6 +155,18 @@ impl Timeline {
             peer: peer.map(|id| self.name(id)),
         })
     }
+}
+
+/// Returns the calls of a class that have ended within `span`, by length.
+fn ordered<'a>(
+    all: impl IntoIterator<Item = &'a SampledCall>,
+    class: Class,
+    span: Span,
+) -> Vec<&'a SampledCall> {
+    let is_meant = |call: &&SampledCall| call.class == class && span.contains(call.end_us);
+    let mut calls = Vec::from_iter(all.into_iter().filter(is_meant));
+    calls.sort_by_key(|call| call.length_us());
+    calls
 }
 
 #[cfg(test)]
@@ -202,6 +218,8 @@ mod tests {
             write(4_800, 2, [30, 0, 100, 20, 0, 0]),
         ];
         let found = timeline(calls).breakdowns(ALL);
+        let typical = [0, 1].map(|id| timeline(calls).typical_write(Id(id), ALL));
+        assert_eq!(typical, [Some(found[0].clone()), None]);
         let found = found.iter().map(|it| {
             let stages_us = it.stages_us.map(|micros| micros.round() as u32);
             (it.name(), stages_us, it.peer.clone().unwrap())

@@ -202,7 +202,7 @@ pub struct Pairing {
 }
 
 /// Results of one kind of operation.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct OpResult {
     /// `put`, `get`, `watch event`.
     pub name: String,
@@ -488,6 +488,11 @@ impl RunResult {
         all
     }
 
+    /// Returns the member that has led for the whole run.
+    pub(crate) fn leader(&self) -> Option<&MemberResult> {
+        self.members.iter().find(|it| it.role == Role::Leader)
+    }
+
     /// Returns the kind of operation with the highest p99.
     pub(crate) fn slowest_kind(&self) -> Option<&OpResult> {
         let kinds = self.operations.iter().filter(|done| done.count() > 0);
@@ -577,13 +582,7 @@ impl OpResult {
     pub fn new(name: impl Into<String>) -> OpResult {
         OpResult {
             name: name.into(),
-            latency: Latency::new(),
-            timed_out: 0,
-            misses: 0,
-            conflicts: 0,
-            errors: BTreeMap::new(),
-            series: Vec::new(),
-            intervals_dropped: 0,
+            ..OpResult::default()
         }
     }
 

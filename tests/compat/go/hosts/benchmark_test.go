@@ -89,7 +89,7 @@ func TestBenchmark(t *testing.T) {
 	out, err := s.benchmark("--yes", "--rate-max", "100", "--load-disks", "--fail-leader").CombinedOutput()
 	t.Logf("%s", out)
 	member.Must(0, err)
-	contains(t, string(out), "from app0 and app1", "times this hardware's floor", "Improve first", "Timeouts: ")
+	contains(t, string(out), "from app0 and app1", "times this hardware's floor", " loss of ", "Timeouts: ")
 	contains(t, run(t, "cat", s.directory+"/kontiki-benchmark/summary.txt"),
 		"Where the time goes", "Preflight of m2", "sync latency", "Failover", "app1  m2", "m0    m1")
 	leavesNothing()

@@ -235,7 +235,7 @@ fn peer_links(site: &Site, from: &site::Member) -> Result<Vec<Link>, String> {
             .ok_or("no response".to_owned())?
     };
     let link = |to: &site::Member| {
-        // The peer port logs a warning of each stranger. So it is the last resort, behind a firewall that drops all else.
+        // The peer port logs a warning of each stranger. So it is the last resort, behind a firewall.
         let quiet = SocketAddr::new(to.peer_address.ip(), to.client_address.port());
         let found = measure(quiet).or_else(|_| measure(to.peer_address));
         Ok(Link {

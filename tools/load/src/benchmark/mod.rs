@@ -5,9 +5,12 @@
 
 mod allowance;
 mod checks;
-mod floor;
+mod model;
 mod report;
 mod site;
+#[cfg(test)]
+mod tests;
+mod verdict;
 
 use std::path::PathBuf;
 use std::process::Command;

@@ -1,17 +1,20 @@
 //! Result of a benchmark, and its report.
 
+use kontiki_stalls::Cause;
 use serde::{Deserialize, Serialize};
 
-use super::floor::{Floor, Part, sync_ns};
+use super::model::{Model, Path};
+use super::verdict::{Verdict, exceeds};
 use crate::experiment::{Found, Outcome};
 use crate::failover::Failovers;
 use crate::report::chart::{Bar, BarChart};
-use crate::report::number::{counted, time};
+use crate::report::number::time;
 use crate::report::{Block, Chart, Report, Table, Unit, csv, runs};
-use crate::result::{FORMAT_VERSION, MemberResult, Role, RunResult};
+use crate::result::{FORMAT_VERSION, MemberResult, RunResult, sum};
 
-const NO_FLOOR: &str = "The floor of the hardware is unknown. It needs a first rate without errors, the links between the \
-                        members, and the single syncs that only Kontiki records.";
+const NO_FLOOR: &str = "The floor of the hardware is unknown. It needs a first rate without errors, links between the \
+                        members that fit its latency, and the single syncs that only Kontiki records.";
+const TYPICAL: &str = "A typical put";
 
 /// Findings of a benchmark. `report` and `--baseline` can also read its file as a result of ordinary runs.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -63,19 +66,23 @@ impl Found for Benchmark {
     }
 
     fn sentence(&self) -> String {
-        let Some((run, p50_ns)) = self.typical() else {
+        let Some(run) = self.runs.first().filter(|run| run.count() > 0) else {
             return "No put has succeeded".to_owned();
         };
-        let has_leader = run.members.iter().any(|it| it.role == Role::Leader);
-        let place = if has_leader { " to the leader" } else { "" };
-        let mut text = format!("A put{place} takes {} at p50", time(p50_ns));
-        if let Some(floor) = Floor::of(self, run) {
-            let factor = p50_ns as f64 / floor.total_ns() as f64;
-            text += &format!(
-                ", {factor:.1} times this hardware's floor of {}",
-                time(floor.total_ns())
-            );
-        }
+        // A follower may need further round trips.
+        let text = match (self.verdict(), run.leader().and_then(MemberResult::p50_ns)) {
+            (Some(verdict), _) => format!(
+                "A put to the leader takes {} at p50, {:.1} times this hardware's floor of {}",
+                time(verdict.p50_ns),
+                verdict.p50_ns as f64 / verdict.floor_ns() as f64,
+                time(verdict.floor_ns())
+            ),
+            (None, Some(ns)) => format!("A put to the leader takes {} at p50", time(ns)),
+            (None, None) => format!(
+                "A put takes {} at p50",
+                time(run.latency().quantile_ns(0.5))
+            ),
+        };
         let last = self.runs.last().expect("there is a run");
         if let Some(multiple) = runs::multiple(last) {
             return format!("{multiple}. {text}");
@@ -94,13 +101,8 @@ impl Found for Benchmark {
     }
 
     fn opening(&self) -> Vec<Block> {
-        let mut blocks = Vec::new();
-        if let Some((run, p50_ns)) = self.typical() {
-            match Floor::of(self, run) {
-                Some(floor) => blocks.extend(self.compare(&floor, run, p50_ns)),
-                None => blocks.push(Block::Text(NO_FLOOR.to_owned())),
-            }
-        }
+        let unknown = || vec![Block::Text(NO_FLOOR.to_owned())];
+        let mut blocks = self.verdict().map_or_else(unknown, |it| it.blocks());
         // The outcome tells of an early end.
         let is_doubt = |block: &Block| matches!(block, Block::Warning(_));
         let of_runs = runs::report(&self.runs).sections.into_iter().take(1);
@@ -121,7 +123,13 @@ impl Found for Benchmark {
     }
 
     fn show(&self, report: &mut Report) {
+        let verdict = self.verdict();
+        report.lead(TYPICAL, verdict.iter().flat_map(parts).collect());
         report.lead(runs::MEMBERS, Vec::from_iter(self.members()));
+        report.push(
+            "Other leaders and losses",
+            verdict.iter().flat_map(cases).collect(),
+        );
         let mut sections = runs::report(&self.runs).sections.into_iter();
         let opening = sections.next().map(|it| it.blocks).unwrap_or_default();
         let (charts, texts): (Vec<_>, Vec<_>) = opening
@@ -169,7 +177,7 @@ impl Found for Benchmark {
         for section in sections {
             report.push(section.heading, section.blocks);
         }
-        report.make_room(&[runs::MEMBERS]);
+        report.make_room(&[runs::MEMBERS, TYPICAL]);
     }
 
     fn csv(&self) -> String {
@@ -178,68 +186,47 @@ impl Found for Benchmark {
 }
 
 impl Benchmark {
-    /// Returns the run at the lowest rate, with the median at the leader. A follower may need further round trips.
-    fn typical(&self) -> Option<(&RunResult, u64)> {
-        let run = self.runs.first().filter(|run| run.count() > 0)?;
-        let leader = run.members.iter().find(|it| it.role == Role::Leader);
-        let latency = leader.map_or_else(|| run.latency(), |it| it.requests.latency.clone());
-        Some((run, latency.quantile_ns(0.5)))
-    }
-
-    fn compare(&self, floor: &Floor<'_>, run: &RunResult, p50_ns: u64) -> [Block; 3] {
-        let Floor { leader, member, .. } = floor;
-        let name = |part| match part {
-            Part::ClientLink => format!("round trip from the clients to {leader}"),
-            Part::PeerLink => format!("round trip from {leader} to {member}"),
-            Part::Sync => format!("sync at {member}"),
-            Part::Rest => "above the floor".to_owned(),
-        };
-        let mut parts = floor.parts(p50_ns).to_vec();
-        parts.retain(|(part, _)| *part != Part::PeerLink || leader != member);
-        let (largest, _) = *parts
+    /// Judges the lowest rate. Returns `None` if a put has failed, or unless the links and syncs of all voters are known.
+    fn verdict(&self) -> Option<Verdict<'_>> {
+        let run = self.runs.first().filter(|run| run.errors() == 0)?;
+        let leader = run.leader()?;
+        let syncs = (run.members.iter()).map(|it| Some((it.name.as_str(), sync_ns(it)?)));
+        let model = Model::new(
+            syncs.collect::<Option<_>>()?,
+            &self.links,
+            run.rate_per_second(),
+        )?;
+        let known = run
+            .generators
             .iter()
-            .max_by_key(|(_, ns)| *ns)
-            .expect("there are parts");
-        let advice = match largest {
-            Part::ClientLink => "the network between clients and members. Move the clients closer to the leader".to_owned(),
-            Part::PeerLink => "the network between the members. Move a majority closer together".to_owned(),
-            Part::Sync => {
-                let has_modes = self.preflights.iter().any(|it| it.output.contains("write mode"));
-                let when = if has_modes { "In the report, each host's preflight" } else { "With --load-disks, preflight" };
-                format!("the disks. A majority needs SSDs with power-loss protection. {when} names the fastest write mode")
-            }
-            Part::Rest => match self.preflights.iter().map(Preflight::warning_count).sum() {
-                0 => "the time in which threads wake and work. Give members and clients fast CPUs of their own".to_owned(),
-                count => format!(
-                    "the time in which threads wake and work. Preflight has {}; apply their remedies, and give members and clients CPUs of their own",
-                    counted(count, "warning")
-                ),
-            },
+            .filter(|it| model.clients.contains(&it.name.as_str()));
+        let slowest = known
+            .filter_map(|it| Some((it.leader_p50_ns?, it.name.as_str())))
+            .max();
+        let mut path = model.path(slowest.map(|it| it.1), &leader.name, None)?;
+        if slowest.is_none() {
+            // A result of 0.4.0 has one latency for all client hosts. Their mean may stand only for equal ones.
+            let all = Vec::from_iter(
+                model
+                    .clients
+                    .iter()
+                    .map(|it| model.client_ns(it, path.leader)),
+            );
+            all.iter()
+                .min()
+                .filter(|ns| !exceeds(path.client_ns, **ns))?;
+            (path.client, path.client_ns) =
+                ("the clients", sum(all.iter().copied()) / all.len() as u64);
+        }
+        let reason = run.tail.as_ref().and_then(|tail| tail.main_reason("put"));
+        let verdict = Verdict {
+            model,
+            path,
+            p50_ns: slowest.map(|it| it.0).or(leader.p50_ns())?,
+            stages_us: leader.write_stages_us,
+            lacks_cpu: reason.is_some_and(|it| matches!(it.cause, Cause::Cpu | Cause::Busy)),
         };
-        let rate = run.workload.rate().unwrap_or_default();
-        let table = Table::of(&parts)
-            .name(
-                &format!("p50 of a put at the leader, at {rate}"),
-                |(part, _)| name(*part),
-            )
-            .time("time", |(_, ns)| *ns)
-            .figure("share", Unit::Share, |(_, ns)| {
-                *ns as f64 / p50_ns.max(floor.total_ns()) as f64
-            });
-        let chart = BarChart {
-            title: "The measured p50, and the floor of the hardware".to_owned(),
-            unit: Unit::Nanoseconds,
-            parts: parts.iter().map(|(part, _)| name(*part)).collect(),
-            bars: vec![Bar {
-                name: "put".to_owned(),
-                values: parts.iter().map(|(_, ns)| *ns as f64).collect(),
-            }],
-        };
-        [
-            Block::Text(format!("Improve first: {advice}.")),
-            Block::Chart(Chart::Bars(chart)),
-            table.whole().block(),
-        ]
+        verdict.checked()
     }
 
     /// Returns the table of the members at the lowest rate.
@@ -252,7 +239,7 @@ impl Benchmark {
         let table = Table::of(&self.runs.first()?.members)
             .name("member", |member| member.name.as_str())
             .name("role", |member| member.role.name())
-            .time("put p50", |member| member.requests.latency.quantile_ns(0.5))
+            .time("put p50", MemberResult::p50_ns)
             .time("typical sync", sync_ns)
             .time("sync p99", |member| {
                 Some(member.syncs.as_ref()?.summary().p99_ns)
@@ -265,6 +252,58 @@ impl Benchmark {
             });
         Some(table.block())
     }
+}
+
+/// Returns the median of a member's syncs. Their mean is no substitute: it may exceed the latency of a whole put.
+fn sync_ns(member: &MemberResult) -> Option<u64> {
+    Some(member.syncs.as_ref()?.summary().p50_ns)
+}
+
+fn parts(verdict: &Verdict<'_>) -> [Block; 2] {
+    let parts = verdict.parts();
+    let total_ns = sum(parts.iter().map(|(_, ns)| *ns));
+    let table = Table::of(&parts)
+        .name(
+            "part of p50 at the leader, at the first rate",
+            |(name, _)| name.as_str(),
+        )
+        .time("time", |(_, ns)| *ns)
+        .figure("share", Unit::Share, |(_, ns)| *ns as f64 / total_ns as f64);
+    let chart = BarChart {
+        title: "The measured p50, and the floor of the hardware".to_owned(),
+        unit: Unit::Nanoseconds,
+        parts: parts.iter().map(|(name, _)| name.clone()).collect(),
+        bars: vec![Bar {
+            name: "put".to_owned(),
+            values: parts.iter().map(|(_, ns)| *ns as f64).collect(),
+        }],
+    };
+    [Block::Chart(Chart::Bars(chart)), table.whole().block()]
+}
+
+/// Returns the floor and the expected p50 for each leader, with all members up and with each other one lost.
+fn cases(verdict: &Verdict<'_>) -> Option<Block> {
+    let model = &verdict.model;
+    let mut table = Table::of(&model.members).name("leader", |(name, _)| *name);
+    for lost in [None].into_iter().chain(model.names().map(Some)) {
+        let heading = lost.map_or("floor, p50 with all up".to_owned(), |it| {
+            format!("without {it}")
+        });
+        let times = |path: Path<'_>| {
+            format!(
+                "{}, {}",
+                time(path.floor_ns()),
+                time(verdict.predicted_ns(&path))
+            )
+        };
+        table = table.number(&heading, |(leader, _)| {
+            let path = model
+                .path(None, leader, lost)
+                .filter(|_| Some(*leader) != lost);
+            path.map_or("-".to_owned(), times)
+        });
+    }
+    (model.members.len() > 1).then(|| table.block())
 }
 
 impl Preflight {

@@ -21,6 +21,8 @@ const ORDERS_MAX: usize = 8;
 const PROBES: usize = 31;
 const PROBE_PAUSE: Duration = Duration::from_millis(2);
 const PROBE_TIME_MAX: Duration = Duration::from_secs(2);
+/// Time after which the kernel repeats a connection's first packet, less the error of its timer.
+const REPEAT_TIME: Duration = Duration::from_millis(900);
 
 /// Serves orders. Exits as soon as the controller is gone.
 pub(crate) fn serve() -> Result<(), Failure> {
@@ -98,7 +100,8 @@ fn tell(notice: &Notice) {
     }
 }
 
-/// Only the kernels take part in a connection's first round trip. A refusal takes the same time.
+/// Only the kernels take part in a connection's first round trip. A refusal takes the same time, unless a firewall
+/// sends it: the kernel limits such errors, so most probes get none at first. That is an error.
 fn round_trip(address: SocketAddr) -> io::Result<RoundTrip> {
     let (mut times_ns, mut is_open) = (Vec::new(), true);
     for _ in 0..PROBES {
@@ -106,7 +109,14 @@ fn round_trip(address: SocketAddr) -> io::Result<RoundTrip> {
         let connected = TcpStream::connect_timeout(&address, PROBE_TIME_MAX);
         times_ns.push(whole_ns(began.elapsed()));
         match connected {
-            Err(error) if error.kind() == ErrorKind::ConnectionRefused => is_open = false,
+            Err(error)
+                if error.kind() == ErrorKind::ConnectionRefused
+                    && began.elapsed() < REPEAT_TIME =>
+            {
+                is_open = false
+            }
+            // A link that loses packets still has a median.
+            Err(error) if error.kind() == ErrorKind::TimedOut && is_open && times_ns.len() > 1 => {}
             connected => drop(connected?),
         }
         std::thread::sleep(PROBE_PAUSE);

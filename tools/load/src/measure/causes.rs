@@ -107,6 +107,8 @@ impl Evidence {
                 syncs.record_many_ns(u64::from(micros) * 1_000, count.into());
             }
             member.syncs = (syncs.count() > 0).then(|| syncs.pack());
+            let typical = self.timeline.typical_write(server.id, measured);
+            member.write_stages_us = typical.map(|it| it.stages_us);
             is_complete &=
                 member.requests.count() == 0 || self.timeline.has_sampled_calls(server.id);
         }

@@ -747,12 +747,7 @@ fn causes_and_disturbances() {
         .extend(["a", "b", "c", "d"].map(OpResult::new));
     run.members.push(MemberResult {
         name: "m1".to_owned(),
-        role: crate::result::Role::Follower,
-        requests: OpResult::new(""),
-        readings: Vec::new(),
-        settings: BTreeMap::new(),
-        defaults: Default::default(),
-        syncs: None,
+        ..MemberResult::default()
     });
     run.host = Some(Host {
         stolen_ns: Some(400_000_000),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Latency, Machine, Packed, RunResult};
+use super::{Latency, Machine, MemberResult, Packed, RunResult};
 use crate::run::whole_ns;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -16,6 +16,8 @@ pub struct Generator {
     pub rate_per_second: f64,
     /// Latency of all its operations; empty if it was lost.
     pub latency: Packed,
+    /// Median latency of its requests to the leader.
+    pub leader_p50_ns: Option<u64>,
     /// CPU time, as a share of one CPU.
     pub cpu_share: Option<f64>,
     /// Time by which it started after the first generator, as the controller saw it.
@@ -53,6 +55,9 @@ impl Generator {
             machine: run.map(|run| run.machine.clone()).unwrap_or_default(),
             rate_per_second: run.map_or(0.0, RunResult::rate_per_second),
             latency: run.map_or_else(Latency::new, RunResult::latency).pack(),
+            leader_p50_ns: run
+                .and_then(RunResult::leader)
+                .and_then(MemberResult::p50_ns),
             cpu_share: cpu_share.filter(|share| share.is_finite()),
             start_delay_ns: start_delay.map(whole_ns),
             fault,

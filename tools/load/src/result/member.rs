@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{OpResult, Packed};
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct MemberResult {
     /// Name in the cluster, or else the endpoint.
     pub name: String,
@@ -24,12 +24,16 @@ pub struct MemberResult {
     /// Lengths of its syncs, if it records them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub syncs: Option<Packed>,
+    /// Lengths of the stages of its median write, if it records them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub write_stages_us: Option<[f64; 6]>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
     Leader,
+    #[default]
     Follower,
     Learner,
     /// The member has gained or lost leadership during the run.
@@ -60,6 +64,11 @@ pub struct Reading {
 }
 
 impl MemberResult {
+    /// Returns the median latency of its requests; `None` without any.
+    pub(crate) fn p50_ns(&self) -> Option<u64> {
+        (self.requests.count() > 0).then(|| self.requests.latency.quantile_ns(0.5))
+    }
+
     /// Returns the mean of a figure over all readings; NaN without any.
     pub(crate) fn mean(&self, of: fn(&Reading) -> Option<f64>) -> f64 {
         let values = self.readings.iter().filter_map(of);
@@ -97,6 +106,7 @@ pub(super) fn append(
         }
         own.readings.extend(next.readings);
         if overlap_seconds == 0.0 {
+            own.write_stages_us = None;
             own.syncs = (own.syncs.iter().zip(&next.syncs))
                 .map(|(a, b)| Packed::sum([a, b]))
                 .next();

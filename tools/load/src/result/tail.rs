@@ -61,6 +61,20 @@ pub struct Reason {
 }
 
 impl Tail {
+    /// Returns the cause that most of an operation's slowest requests have waited for, at any members.
+    pub(crate) fn main_reason(&self, operation: &str) -> Option<&Reason> {
+        let own = || self.slowest.iter().filter(|it| it.operation == operation);
+        let total = |cause| {
+            own()
+                .filter(|it| it.reason.cause == cause)
+                .map(|it| it.share)
+                .sum::<f64>()
+        };
+        own()
+            .map(|it| &it.reason)
+            .find(|it| it.cause != Cause::Unknown && total(it.cause) > 0.5)
+    }
+
     /// Adds a run that begins `offset_seconds` later. The slowest percent of both runs together is unknown.
     pub(super) fn append(&mut self, next: Option<&Tail>, offset_seconds: f64) {
         self.slowest.clear();

@@ -17,7 +17,7 @@ mod successes;
 mod target;
 mod worker;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::sync::Arc;
@@ -347,10 +347,7 @@ pub(crate) fn run_told(
         name: member.name.clone(),
         role: member.role(),
         requests: OpResult::new("requests"),
-        readings: Vec::new(),
-        settings: BTreeMap::new(),
-        defaults: BTreeSet::new(),
-        syncs: None,
+        ..MemberResult::default()
     }));
     result.workload = describe(spec, plan.connections, plan.worker_count);
     let mut evidence = Evidence::default();

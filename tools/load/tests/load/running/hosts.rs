@@ -268,7 +268,7 @@ fn benchmark_keeps_to_its_limits() {
         "times this hardware's floor",
         "is at least",
         "ended at the limit of writes",
-        "Improve first",
+        "The loss of any member stops",
         "above the floor",
     ] {
         contains(&text, part);
