@@ -58,7 +58,8 @@ impl Failover {
     }
 }
 
-/// Returns the usual round trip to each other voter, or `None` for one without a connection.
+/// Returns the recent round trip to each other voter, or `None` for one without a connection. etcd has only the usual
+/// one since its start.
 fn followers_ms(leader: &Metrics, learners: &[u64]) -> Vec<Option<f64>> {
     let links = Histogram::parse(leader, "etcd_network_peer_round_trip_time_seconds");
     let mut peers = BTreeMap::from_iter(
@@ -66,6 +67,8 @@ fn followers_ms(leader: &Metrics, learners: &[u64]) -> Vec<Option<f64>> {
             .iter()
             .map(|(peer, link)| (*peer, Some(link.typical_ms()))),
     );
+    let recent = leader.series("kontiki_peer_recent_round_trip_microseconds");
+    peers.extend(recent.filter_map(|(labels, us)| Some((label(labels, "To")?, Some(us / 1e3)))));
     let connections = leader.series("etcd_network_active_peers");
     let closed = connections.filter(|(_, count)| *count == 0.0);
     peers.extend(closed.filter_map(|(labels, _)| Some((label(labels, "Remote")?, None))));
@@ -107,6 +110,22 @@ mod tests {
             Failover::read(&[&Metrics(page)], &[4]).text([250, 250]),
             expected
         );
+    }
+
+    /// Goal: a link that has become slower or faster counts as it is now.
+    #[test]
+    fn recent_round_trips_decide() {
+        for (mean_ms, recent_us, expected) in [(0.2, 50_000, 450), (50.0, 200, 250)] {
+            let name = "etcd_network_peer_round_trip_time_seconds";
+            let page = format!(
+                "etcd_server_is_leader 1\n\
+                 {name}_bucket{{To=\"a\",le=\"1\"}} 1000\n{name}_sum{{To=\"a\"}} 0.1\n\
+                 {name}_bucket{{To=\"b\",le=\"1\"}} 1000\n{name}_sum{{To=\"b\"}} {mean_ms}\n\
+                 kontiki_peer_recent_round_trip_microseconds{{To=\"b\"}} {recent_us}\n"
+            );
+            let text = Failover::read(&[&Metrics(page)], &[]).text([250, 250]);
+            assert_eq!(text, format!("failover in about {expected} ms"));
+        }
     }
 
     /// Goal: the estimate uses the majority that remains without the leader, and is unknown without one.

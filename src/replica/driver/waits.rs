@@ -12,6 +12,7 @@ use kontiki_engine::shard::Shard;
 use kontiki_engine::shard::activity::{Job, Kind};
 use kontiki_engine::shard::event::{Event, PeerMessage};
 use kontiki_engine::wal::SegmentSequence;
+use kontiki_runtime::io::meters::METERS;
 use kontiki_runtime::io::stalls::{self, Report, STALL_MIN};
 use kontiki_stalls::{Cause, Id, Leadership, Stall};
 
@@ -21,6 +22,8 @@ const PEER_WAIT_MIN: Duration = Duration::from_millis(10);
 const OPEN_WAIT_MIN: Duration = Duration::from_millis(200);
 /// Time after which a round trip begins to be forgotten.
 const ROUND_TRIP_AGE: Duration = Duration::from_secs(30);
+/// Time whose shortest round trip the metrics show.
+const RECENT_TIME: Duration = Duration::from_secs(1);
 /// Round trips of which the shortest says something about the link.
 const ROUND_TRIPS_MIN: u32 = 8;
 
@@ -67,16 +70,29 @@ struct RoundTrips {
     since: Instant,
     /// With the number of round trips.
     periods: [BTreeMap<MemberId, (Duration, u32)>; 2],
+    /// Shortest round trip for the metrics, with the beginning of its time.
+    recent: BTreeMap<MemberId, (Duration, Instant)>,
 }
 
 impl RoundTrips {
     fn add(&mut self, peer: MemberId, sent: Instant, now: Instant) {
         if now.since(self.since) > ROUND_TRIP_AGE {
+            self.recent.retain(|id, _| self.periods[0].contains_key(id));
             (self.periods, self.since) =
                 ([BTreeMap::new(), std::mem::take(&mut self.periods[0])], now);
         }
         let (shortest, count) = self.periods[0].entry(peer).or_insert((Duration::MAX, 0));
-        (*shortest, *count) = (now.since(sent).min(*shortest), count.saturating_add(1));
+        let round_trip = now.since(sent);
+        (*shortest, *count) = (round_trip.min(*shortest), count.saturating_add(1));
+        let (shortest, since) = self.recent.entry(peer).or_insert((round_trip, now));
+        *shortest = round_trip.min(*shortest);
+        if now.since(*since) >= RECENT_TIME {
+            let gauge = METERS
+                .recent_round_trip
+                .with_label_values(&[peer.to_string()]);
+            gauge.set(shortest.as_micros() as i64);
+            (*shortest, *since) = (round_trip, now);
+        }
     }
 
     /// Reports a wait for a peer, if there was one and it was long.
