@@ -272,7 +272,7 @@ pub struct ServerCost {
     pub rss_bytes: u64,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RampStep {
     /// Requested operations per second.
     pub offered_per_second: f64,
@@ -282,9 +282,12 @@ pub struct RampStep {
     pub latency: Packed,
     /// Whether the rate was reached with a latency below the bound.
     pub held: bool,
-    /// Clause about why the rate of a workload file did not hold.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// Clause about why the rate did not hold.
     pub obstacle: Option<String>,
+    /// Main cause of its slowest requests, if it did not hold.
+    pub reason: Option<Reason>,
+    /// Obstacle of the first attempt, if the rate was repeated.
+    pub first_obstacle: Option<String>,
 }
 
 /// Why a result cannot be used.
@@ -493,6 +496,14 @@ impl RunResult {
         self.members.iter().find(|it| it.role == Role::Leader)
     }
 
+    /// Returns the highest rate of a search that held, and the lowest that did not.
+    pub(crate) fn knee(&self) -> [Option<&RampStep>; 2] {
+        let by_rate =
+            |a: &&RampStep, b: &&RampStep| a.offered_per_second.total_cmp(&b.offered_per_second);
+        let steps = |held| self.steps.iter().filter(move |step| step.held == held);
+        [steps(true).max_by(by_rate), steps(false).min_by(by_rate)]
+    }
+
     /// Returns the kind of operation with the highest p99.
     pub(crate) fn slowest_kind(&self) -> Option<&OpResult> {
         let kinds = self.operations.iter().filter(|done| done.count() > 0);
@@ -671,6 +682,17 @@ impl OpResult {
             }
             Err(at) => self.series.insert(at, interval.clone()),
         }
+    }
+}
+
+impl RampStep {
+    /// Returns the obstacle with its cause.
+    pub(crate) fn why(&self) -> Option<String> {
+        let cause = self
+            .reason
+            .iter()
+            .map(|it| format!(", waiting for {}", it.text));
+        Some(self.obstacle.clone()? + &String::from_iter(cause))
     }
 }
 

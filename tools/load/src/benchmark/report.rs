@@ -103,6 +103,7 @@ impl Found for Benchmark {
     fn opening(&self) -> Vec<Block> {
         let unknown = || vec![Block::Text(NO_FLOOR.to_owned())];
         let mut blocks = self.verdict().map_or_else(unknown, |it| it.blocks());
+        blocks.extend(self.runs.last().and_then(runs::obstacles));
         // The outcome tells of an early end.
         let is_doubt = |block: &Block| matches!(block, Block::Warning(_));
         let of_runs = runs::report(&self.runs).sections.into_iter().take(1);
@@ -148,7 +149,9 @@ impl Found for Benchmark {
             [charts, take(runs::RATES)].concat(),
         );
         report.push(runs::STAGES, take(runs::STAGES));
-        let causes = texts.into_iter().filter(|it| matches!(it, Block::Text(_)));
+        let told = self.runs.last().and_then(runs::obstacles);
+        let causes = (texts.into_iter())
+            .filter(|it| matches!(it, Block::Text(_)) && Some(it) != told.as_ref());
         report.push(runs::SLOWEST, causes.chain(take(runs::SLOWEST)).collect());
         let links = Table::of(&self.links)
             .name("from", |link| link.from.as_str())

@@ -70,13 +70,13 @@ fn step(baseline: &Latency, ending: &RunResult, rate: f64, duration: Duration) -
     let achieved = ended as f64 / duration.as_secs_f64();
     let p99 = |latency: &Latency| latency.quantile_ns(0.99) as f64;
     RampStep {
-        obstacle: None,
         offered_per_second: rate,
         achieved_per_second: achieved,
         held: ending.is_clean()
             && achieved >= ENDED_SHARE_MIN * rate
             && p99(&puts) <= P99_FACTOR_MAX * p99(baseline),
         latency: puts.pack(),
+        ..RampStep::default()
     }
 }
 

@@ -16,6 +16,7 @@ mod stages;
 mod steady;
 mod throughput;
 
+pub(crate) use self::causes::obstacles;
 pub(crate) use self::headline::multiple;
 
 use std::time::{Duration, SystemTime};
@@ -63,6 +64,7 @@ pub fn report_beside(runs: &[RunResult], saved: &[RunResult]) -> Report {
     let mut report = Report::new(title(runs, &comparisons));
     let mut opening = vec![headline::sentence(runs, &leading)];
     opening.extend(causes::advice(&shown));
+    opening.extend(runs.first().filter(|_| shown.single()).and_then(obstacles));
     opening.extend(warnings(&shown));
     opening.extend(steady::warnings(&shown));
     opening.extend(pooled::warnings(&comparisons));

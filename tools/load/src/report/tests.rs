@@ -436,11 +436,11 @@ fn medians() {
 fn pages_are_well_formed() {
     let mut ramp = sample("ramp", 5_000);
     ramp.steps = vec![RampStep {
-        obstacle: None,
         offered_per_second: 1_000.0,
         achieved_per_second: 990.0,
         latency: ramp.operations[0].latency.pack(),
         held: true,
+        ..RampStep::default()
     }];
     let mut empty = sample("empty", 1);
     empty.operations = vec![OpResult::new("put")];
@@ -778,9 +778,9 @@ fn multiples_of_a_workload() {
         run.steps = Vec::from_iter(rates.iter().map(|rate| RampStep {
             offered_per_second: rate.abs(),
             achieved_per_second: rate.abs(),
-            latency: run.latency().pack(),
             held: *rate > 0.0,
             obstacle: Some(format!("{rate} fails")),
+            ..RampStep::default()
         }));
         assert_eq!(
             runs::multiple(&run).expect(expected),

@@ -179,6 +179,12 @@ impl fmt::Debug for Latency {
     }
 }
 
+impl Default for Packed {
+    fn default() -> Packed {
+        Latency::new().pack()
+    }
+}
+
 impl Packed {
     pub fn summary(&self) -> &Summary {
         &self.summary

@@ -105,6 +105,9 @@ pub(super) fn append(
                 .retain(|reading| reading.at_seconds > offset_seconds + overlap_seconds);
         }
         own.readings.extend(next.readings);
+        if own.settings.is_empty() {
+            (own.settings, own.defaults) = (next.settings, next.defaults);
+        }
         if overlap_seconds == 0.0 {
             own.write_stages_us = None;
             own.syncs = (own.syncs.iter().zip(&next.syncs))

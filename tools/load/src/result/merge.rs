@@ -39,7 +39,7 @@ impl RunResult {
 
     /// Adds up the runs of generators that have started together. Returns `None` without runs.
     ///
-    /// All have read the same members. The causes, and the disturbances of the host, are those of the generator with the
+    /// Only the first has read the metrics. The causes, and the disturbances of the host, are those of the generator with the
     /// highest p99.
     pub(crate) fn of_generators(mut runs: Vec<RunResult>) -> Option<RunResult> {
         let succeeded = |run: &RunResult| run.workload.parameters.get(SUCCEEDED_ALL)?.parse().ok();

@@ -46,11 +46,11 @@ fn run() -> RunResult {
         generators: Vec::new(),
         p99_max_ns: Some(5),
         steps: vec![RampStep {
-            obstacle: None,
             offered_per_second: 1_000.0,
             achieved_per_second: 999.5,
             latency: latency.pack(),
             held: true,
+            ..RampStep::default()
         }],
         pairing: Some(Pairing {
             point: "put".to_owned(),

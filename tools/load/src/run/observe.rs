@@ -1,6 +1,7 @@
 //! Reads of each member's `/metrics` and recorded stalls during the measured part.
 //!
-//! Each member has a thread, so that a member without a response delays neither the load nor the other reads.
+//! Each member has a thread, so that a member without a response delays neither the load nor the other reads. A read
+//! delays requests at its member. So the threads take turns, and of several generators only the first reads the metrics.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
@@ -32,17 +33,22 @@ pub(super) fn during(
 ) -> Evidence {
     let begin_ns = plan.now_ns() + whole_ns(plan.spec.warm_up);
     std::thread::scope(|scope| {
-        let start = |member| {
+        let start = |(number, member)| {
             let (running, end) = mpsc::sync_channel(0);
+            let (place, places) = plan.spec.place;
+            let turn =
+                INTERVAL * (number * places + place) as u32 / (found.up.len() * places) as u32;
+            let is_kontiki = found.target.program == "kontiki";
             (
                 running,
-                scope.spawn(move || observe(member, plan, begin_ns, &end)),
+                scope.spawn(move || observe(member, plan, is_kontiki, begin_ns, turn, &end)),
             )
         };
         let (running, threads): (Vec<_>, Vec<_>) = found
             .up
             .iter()
             .filter(|_| plan.spec.reads_metrics)
+            .enumerate()
             .map(start)
             .unzip();
         let mut evidence = load(result);
@@ -109,8 +115,16 @@ struct Observed {
     coincidences: Vec<Coincidence>,
 }
 
-/// Reads the metrics each second from `begin_ns` on, and once more when the sender of `end` is dropped.
-fn observe(member: &Reached, plan: &Plan, begin_ns: u64, end: &Receiver<()>) -> Observed {
+/// Reads the metrics each second from `begin_ns` on, and once more when the sender of `end` is dropped. The first
+/// interval is longer by `turn`.
+fn observe(
+    member: &Reached,
+    plan: &Plan,
+    is_kontiki: bool,
+    begin_ns: u64,
+    mut turn: Duration,
+    end: &Receiver<()>,
+) -> Observed {
     let mut observed = Observed {
         recordings: Recordings::new(begin_ns),
         ..Observed::default()
@@ -120,8 +134,14 @@ fn observe(member: &Reached, plan: &Plan, begin_ns: u64, end: &Receiver<()>) -> 
         let waited = end.recv_timeout(Duration::from_nanos(due_ns.saturating_sub(plan.now_ns())));
         let has_ended = waited != Err(RecvTimeoutError::Timeout)
             || observed.readings.len() + 1 >= INTERVALS_MAX;
-        due_ns = plan.now_ns() + whole_ns(INTERVAL);
-        match plan.spec.access.metrics(&member.endpoint) {
+        due_ns = plan.now_ns() + whole_ns(INTERVAL + std::mem::take(&mut turn));
+        let reads = plan.spec.place.0 == 0;
+        match reads
+            .then(|| plan.spec.access.metrics(&member.endpoint))
+            .flatten()
+        {
+            // The causes of its own slowest requests need the recordings at each generator.
+            None if !reads && is_kontiki => observed.recordings.update(plan, member, has_ended),
             // The next reading covers the time of a failed read.
             None => {}
             Some(page) if page.member_id().is_some_and(|id| id != member.id()) => {

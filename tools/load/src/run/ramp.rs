@@ -36,11 +36,11 @@ pub(crate) fn search(
     mut measure: impl FnMut(f64, RateOrder) -> Result<Option<(RunResult, RunSpec)>, RunError>,
 ) -> Result<RunResult, RunError> {
     let mut search = Ramp::new(ramp);
-    let mut steps = Vec::new();
+    let mut steps: Vec<RampStep> = Vec::new();
     let mut best: Option<RunResult> = None;
     let (mut last, mut failure, mut has_repeated) = (None, None, false);
     while let Some(rate) = search.next_rate() {
-        let order = match steps.is_empty() {
+        let order = match rate == ramp.start_rate {
             true => RateOrder::First,
             false => RateOrder::Later,
         };
@@ -80,7 +80,12 @@ pub(crate) fn search(
         let p99 = Duration::from_nanos(latency.quantile_ns(0.99));
         let achieved = result.per_second(count);
         let in_time = achieved * tail_factor(&result, spec.duration, ramp.p99_max);
-        let held = search.tried(rate, in_time, p99, result.errors());
+        let held = search.holds(rate, in_time, p99, result.errors());
+        // One pause anywhere fails a rate, and would end the search far too low. So only a second failure counts.
+        let first = steps.pop_if(|step| step.offered_per_second == rate);
+        if held || first.is_some() {
+            search.tried(rate, held);
+        }
         let is_file = spec.workload.stated_rate.is_some();
         if held && is_file && lacks_writes(&result) {
             failure = Some(format!(
@@ -90,7 +95,11 @@ pub(crate) fn search(
             break;
         }
         if shows_progress {
-            let sign = if held { "holds" } else { "does not hold" };
+            let sign = match (held, &first) {
+                (true, _) => "holds",
+                (false, None) => "fails once; repeating",
+                (false, Some(_)) => "does not hold",
+            };
             let left = search.steps_left().map_or_else(String::new, |steps| {
                 let time = time_left((spec.warm_up + spec.duration) * steps);
                 format!("; the search has about {time}")
@@ -99,12 +108,17 @@ pub(crate) fn search(
                 "{rate:>10.0}/s offered, {achieved:>10.0}/s done, p99 {p99:>10.1?}: {sign}{left}"
             ));
         }
+        let reason =
+            (result.tail.as_ref()).and_then(|tail| tail.main_reason(Kind::name_in(&slowest.name)));
+        let reason = reason.filter(|_| !held && p99 > ramp.p99_max);
         steps.push(RampStep {
             offered_per_second: rate,
             achieved_per_second: achieved,
             latency: latency.pack(),
             held,
-            obstacle: (!held && is_file).then(|| obstacle(&result, &slowest, ramp.p99_max)),
+            obstacle: (!held).then(|| obstacle(&result, &slowest, ramp.p99_max)),
+            reason: reason.cloned(),
+            first_obstacle: first.and_then(|step| step.why()),
         });
         // After a rate has held, the search tries only higher ones.
         if held {
@@ -211,15 +225,15 @@ mod tests {
     use crate::shape::Shape;
     use crate::workload::PrefixLoad;
 
-    /// Goal: a search repeats a rate once after a late generator, and ends at any other fault of one.
+    /// Goal: a search repeats a rate once after a late generator or a failure, and ends at any other fault of a generator.
     #[test]
-    fn repeats_a_rate_after_a_late_generator() {
-        let check = |faults: &[Option<&GeneratorFault>], expected: &[f64]| {
+    fn repeats_a_rate_once() {
+        let check = |faults: &[Option<&GeneratorFault>], slow: &[usize], expected: &[f64]| {
             let ramp = RampSpec {
                 start_rate: 100.0,
                 rate_max: 200.0,
                 growth: 2.0,
-                precision: 0.1,
+                precision: 1.0,
                 p99_max: Duration::from_secs(1),
             };
             let mut rates = Vec::new();
@@ -228,23 +242,40 @@ mod tests {
                 let workload = PrefixLoad::puts("k", 1, 1, 1);
                 let spec = RunSpec::new(Vec::new(), workload, Shape::steady(rate));
                 let (mut run, mut puts) = (RunResult::begin(""), OpResult::new(Kind::Put.name()));
-                (0..rate as u64).for_each(|_| puts.latency.record_ns(1_000));
+                let ns = if slow.contains(&rates.len()) {
+                    2e9
+                } else {
+                    1e3
+                };
+                puts.latency.record_many_ns(ns as u64, rate as u64);
                 (run.duration, run.operations) = (Duration::from_secs(1), vec![puts]);
-                let fault = faults[rates.len()].cloned();
+                let fault = faults.get(rates.len()).copied().flatten().cloned();
                 run.generators = vec![Generator::of("host", None, None, fault)];
                 rates.push(rate);
                 Ok(Some((run, spec)))
             };
-            search(ramp, false, &AtomicBool::new(false), measure).expect("a rate was tried");
+            let found =
+                search(ramp, false, &AtomicBool::new(false), measure).expect("a rate was tried");
             assert_eq!(rates, expected);
+            Vec::from_iter(
+                found
+                    .steps
+                    .iter()
+                    .map(|it| (it.held, it.first_obstacle.is_some())),
+            )
         };
         let late = GeneratorFault::Late(String::new());
-        let late = Some(&late);
-        check(&[late, None, late, None], &[100.0, 100.0, 200.0, 200.0]);
-        check(&[late, late], &[100.0, 100.0]);
+        let (late, twice) = (Some(&late), [100.0, 100.0, 200.0, 200.0]);
+        check(&[late, None, late, None], &[], &twice);
+        check(&[late, late], &[], &twice[..2]);
         check(
             &[Some(&GeneratorFault::Failed("was late".into()))],
+            &[],
             &[100.0],
+        );
+        assert_eq!(
+            check(&[], &[0, 2, 3], &twice),
+            [(true, true), (false, true)]
         );
     }
 

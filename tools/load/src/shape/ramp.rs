@@ -61,16 +61,19 @@ impl Ramp {
         }
     }
 
-    /// Takes the result of a rate and returns whether the rate held.
-    pub fn tried(&mut self, offered: f64, achieved: f64, p99: Duration, errors: u64) -> bool {
+    /// Returns whether a rate holds with these figures.
+    pub fn holds(&self, offered: f64, achieved: f64, p99: Duration, errors: u64) -> bool {
+        p99 <= self.spec.p99_max && achieved >= offered * REACHED && errors == 0
+    }
+
+    /// Takes the final result of a rate.
+    pub fn tried(&mut self, offered: f64, held: bool) {
         self.steps += 1;
-        let held = p99 <= self.spec.p99_max && achieved >= offered * REACHED && errors == 0;
         if held {
             self.held = Some(self.held.map_or(offered, |best| best.max(offered)));
         } else {
             self.missed = Some(self.missed.map_or(offered, |worst| worst.min(offered)));
         }
-        held
     }
 
     /// Estimates the number of further rates; `None` at the end, and until one rate has held and another has not.
@@ -99,7 +102,7 @@ mod tests {
         while let Some(rate) = ramp.next_rate() {
             ends.extend(ramp.steps_left().map(|left| steps + left as usize));
             let p99 = Duration::from_millis(if rate <= capacity { 2 } else { 50 });
-            ramp.tried(rate, rate.min(capacity), p99, 0);
+            ramp.tried(rate, ramp.holds(rate, rate.min(capacity), p99, 0));
             steps += 1;
         }
         assert!(ends.iter().all(|end| end.abs_diff(steps) <= 1), "{ends:?}");

@@ -9,7 +9,7 @@ use crate::report::chart::{Axis, GREY, Line, LineChart, SERIES_COLOURS, Scale, S
 use crate::report::number::{listed, time};
 use crate::report::pairs::distinct;
 use crate::report::{Block, Chart, Unit};
-use crate::result::{OpResult, Reason, RunResult, Spike, Tail, TailShare};
+use crate::result::{OpResult, RampStep, Reason, RunResult, Spike, Tail, TailShare};
 use crate::workload::Kind;
 
 /// Size of the slowest percent below which the advice counts requests.
@@ -218,6 +218,33 @@ fn described(spike: &Spike) -> String {
             listed(events)
         ),
     }
+}
+
+/// Says why the search of a run has ended, and which rates held only in their second attempt.
+pub(crate) fn obstacles(run: &RunResult) -> Option<Block> {
+    let at = |step: &RampStep| Unit::PerSecond.format(step.offered_per_second);
+    let missed = run.knee()[1].and_then(|step| {
+        let remedy = step.reason.as_ref().map_or("", remedy);
+        Some(format!("At {}, {}. {remedy}", at(step), step.why()?))
+    });
+    let repeated = run
+        .steps
+        .iter()
+        .filter(|step| step.held)
+        .filter_map(|step| {
+            Some(format!(
+                "{} held only when repeated: at first, {}.",
+                at(step),
+                step.first_obstacle.as_ref()?
+            ))
+        });
+    let sentences = Vec::from_iter(
+        missed
+            .map(|it| it.trim_end().to_owned())
+            .into_iter()
+            .chain(repeated),
+    );
+    (!sentences.is_empty()).then(|| Block::Text(sentences.join(" ")))
 }
 
 fn remedy(reason: &Reason) -> &'static str {

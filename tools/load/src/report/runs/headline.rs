@@ -89,10 +89,7 @@ pub(super) fn table(comparisons: &[Comparison]) -> Vec<Block> {
 /// Says how many times its workload file a search has found to hold; `None` for other runs.
 pub(crate) fn multiple(run: &RunResult) -> Option<String> {
     let stated_rate = run.workload.stated_rate.filter(|_| !run.steps.is_empty())?;
-    let by_rate =
-        |a: &&RampStep, b: &&RampStep| a.offered_per_second.total_cmp(&b.offered_per_second);
-    let held = run.steps.iter().filter(|step| step.held).max_by(by_rate);
-    let missed = run.steps.iter().filter(|step| !step.held).min_by(by_rate);
+    let [held, missed] = run.knee();
     let times = |step: &RampStep| {
         // Rounds down, because a higher multiple was not measured.
         let factor = step.offered_per_second / stated_rate * (1.0 + 1e-9);

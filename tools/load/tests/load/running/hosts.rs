@@ -74,6 +74,12 @@ fn shares_and_merges() {
     assert_eq!(Vec::from_iter(counts), [301, 300]);
     let both = kontiki_load::result::Packed::sum(run.generators.iter().map(|it| &it.latency));
     assert_eq!((run.latency().pack(), run.errors()), (both, 0));
+    // One generator has read the metrics, whichever was slower.
+    assert!(
+        run.members
+            .iter()
+            .all(|it| !it.readings.is_empty() && !it.settings.is_empty())
+    );
     // No operation starts before its time.
     assert!(run.rate_per_second() < 303.0, "{}", run.rate_per_second());
     let classes = Vec::from_iter(run.stages.iter().map(|row| (row.class, row.percent)));
@@ -216,7 +222,10 @@ fn lost_cluster_ends_a_ramp() {
     let errors = String::from_iter(lines.map_while(Result::ok));
     assert_eq!(child.wait().expect("it exits").code(), Some(1));
     contains(&errors, "the generator on ");
-    assert!(!errors.contains("does not hold"), "{errors}");
+    assert!(
+        !errors.contains("does not hold") && !errors.contains("fails once"),
+        "{errors}"
+    );
 }
 
 /// Goal: generators stop by themselves if their controller is killed, or only falls silent.
