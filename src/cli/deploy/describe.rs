@@ -29,6 +29,7 @@ pub(super) fn json(inventory: &Inventory, operator: &ClientFiles) -> Value {
     json!({
         "members": Value::from_iter(inventory.members().map(member)),
         "clients": Value::from_iter(clients.map(client)),
+        "rack_risk": super::racks::risk(inventory),
         "ssh_options": inventory.ssh_options,
         "ca_file": operator.ca_file.as_ref().map(|path| path.to_string_lossy()),
         "certificate_file": operator.own.as_ref().map(|(path, _)| path.to_string_lossy()),

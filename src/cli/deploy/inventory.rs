@@ -83,6 +83,9 @@ pub(super) struct Host {
     /// Mount point of a separate disk for the log.
     #[serde(default, deserialize_with = "with_value")]
     pub(super) log_disk: Option<String>,
+    /// Name of the hosts that may fail together.
+    #[serde(default, deserialize_with = "with_value")]
+    pub(super) rack: Option<String>,
     /// Destination for ssh, if it is not the address.
     ssh: Option<String>,
     #[serde(default)]
@@ -233,7 +236,7 @@ impl Inventory {
                 self.check_settings(host)?;
             } else if host.has_layout() {
                 let reason =
-                    "a client host takes no peer-address, client-port, peer-port or log-disk";
+                    "a client host takes no peer-address, client-port, peer-port, log-disk or rack";
                 return Err(Fault::Layout(host.name.clone(), reason));
             } else {
                 gateways::listen_address(self, host)?;
@@ -311,6 +314,7 @@ impl Host {
         self.peer_address.is_some()
             || self.client_port.or(self.peer_port).is_some()
             || self.log_disk.is_some()
+            || self.rack.is_some()
     }
 
     fn check_layout(&self) -> Result<(), Fault> {
@@ -321,6 +325,12 @@ impl Host {
         }
         if client.port().min(peer.port()) < PORT_MIN {
             return invalid("a member does not run as root, so use ports from 1024 on");
+        }
+        if let Some(rack) = &self.rack {
+            check_line(rack)?;
+            if rack.trim().is_empty() {
+                return invalid("rack needs a name; add one, or remove the key");
+            }
         }
         let Some(disk) = &self.log_disk else {
             return Ok(());

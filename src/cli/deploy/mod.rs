@@ -26,6 +26,7 @@ mod cluster;
 mod gateways;
 mod logins;
 mod margin;
+mod racks;
 mod recovery;
 mod review;
 mod rounds;
@@ -212,6 +213,9 @@ fn lock(path: &Path) -> Result<File, Error> {
 
 fn deploy(deployment: &mut Deployment, arguments: &Arguments) -> Result<(), Error> {
     if let Some(warning) = checks::voters(deployment.inventory.members().count()) {
+        say!("Warning: {warning}.");
+    }
+    if let Some(warning) = racks::risk(deployment.inventory) {
         say!("Warning: {warning}.");
     }
     if let Some(warning) = checks::users(deployment.inventory, arguments.restore.is_some()) {

@@ -15,7 +15,7 @@ use super::plan::check_files;
 use super::report::{Report, expiry, unit_settings};
 use super::steps::Deployment;
 use super::survey::{Health, State, leads};
-use super::{gateways, rounds};
+use super::{gateways, racks, rounds};
 use crate::backup::follow::READY_STATUS;
 use crate::ctl::Table;
 use crate::terminal::output::{WriteOut, print, print_json, say};
@@ -65,6 +65,7 @@ pub(super) fn run(deployment: &Deployment, format: WriteOut) -> Result<(), Error
         rotation
             .into_iter()
             .chain(margin.warnings)
+            .chain(racks::risk(inventory))
             .chain(overridden_timeouts(inventory, &states))
             .chain(
                 states

@@ -171,6 +171,7 @@ impl Prepared<'_> {
             );
             return Ok(());
         };
+        self.found.rack_risk.clone_from(&site.rack_risk);
         let preflights = kontiki_client::at_all(&site.members, |member| preflight(site, member, 0));
         self.found.preflights = preflights.collect::<Result<_, _>>()?;
         // One host at a time, so that the probes do not meet.

@@ -25,6 +25,8 @@ pub struct Benchmark {
     pub limit: Option<String>,
     pub links: Vec<Link>,
     pub preflights: Vec<Preflight>,
+    /// Warning of `kontiki deploy` about racks whose loss would stop the cluster.
+    pub rack_risk: Option<String>,
     /// Advice of `kontiki tune`.
     pub timeouts: Option<String>,
     pub failover: Option<Outcome<Failovers>>,
@@ -103,6 +105,7 @@ impl Found for Benchmark {
     fn opening(&self) -> Vec<Block> {
         let unknown = || vec![Block::Text(NO_FLOOR.to_owned())];
         let mut blocks = self.verdict().map_or_else(unknown, |it| it.blocks());
+        blocks.extend(self.rack_risk.clone().map(Block::Warning));
         blocks.extend(self.runs.last().and_then(runs::obstacles));
         // The outcome tells of an early end.
         let is_doubt = |block: &Block| matches!(block, Block::Warning(_));

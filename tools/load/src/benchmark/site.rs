@@ -22,6 +22,7 @@ const SCRIPT_SECONDS_MAX: u32 = 120;
 pub(super) struct Site {
     pub(super) members: Vec<Member>,
     pub(super) clients: Vec<Client>,
+    pub(super) rack_risk: Option<String>,
     ssh_options: Vec<String>,
     ca_file: PathBuf,
     /// Certificate and key of the user root.
