@@ -491,6 +491,14 @@ impl RunResult {
         all
     }
 
+    /// Returns the summary of the load, without the words about a search.
+    pub(crate) fn load(&self) -> &str {
+        let summary = &self.workload.summary;
+        summary
+            .split_once("; the highest rate")
+            .map_or(summary, |it| it.0)
+    }
+
     /// Returns the member that has led for the whole run.
     pub(crate) fn leader(&self) -> Option<&MemberResult> {
         self.members.iter().find(|it| it.role == Role::Leader)

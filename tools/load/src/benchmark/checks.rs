@@ -1,5 +1,6 @@
 //! Checks of the cluster, its hosts and the generators, before the user sees the plan. Must never change a key.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use crate::flags::Failure;
 use crate::generators::{GENERATORS_MAX, Generators, Place, Session};
 use crate::report::Unit;
 use crate::run;
-use crate::wire::Method;
+use crate::wire::{MemberFacts as _, Method};
 use crate::workload::messages::delete_prefix;
 use crate::workload::{Kind, PREFIX_DEFAULT, WorkloadSpec};
 
@@ -68,12 +69,14 @@ impl Prepared<'_> {
     fn check_room(&mut self) -> Result<(), Failure> {
         let spec = self.spec;
         self.bytes_max = u64::MAX;
+        let mut builds = BTreeSet::new();
         for member in &self.survey.up {
             let (name, page) = (&member.name, self.load.access.metrics(&member.endpoint));
             let bytes_max = page.as_ref().and_then(allowance::bytes_max).ok_or_else(|| {
                 format!("cannot read the free quota in the metrics of {name}; use `kontiki-load put`, which may fill most of it")
             })?;
             self.bytes_max = self.bytes_max.min(bytes_max);
+            builds.extend(page.as_ref().and_then(|page| Some(page.build()?.1)));
             let doubt = match page.as_ref().and_then(allowance::compacts_by_revision) {
                 Some(false) => continue,
                 _ if spec.push_out_history || spec.compact => continue,
@@ -81,6 +84,9 @@ impl Prepared<'_> {
                 None => "does not tell whether it compacts by revision. If it does, the puts",
             };
             return Err(format!("{name} {doubt} push out the history of all other keys; to accept that, add --push-out-history").into());
+        }
+        if builds.len() > 1 {
+            self.survey.target.version = Vec::from_iter(builds).join(" and ");
         }
         if spec.compact {
             run::check_compaction(&self.load, &self.survey, "--compact")?;

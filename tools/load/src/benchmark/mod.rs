@@ -4,6 +4,7 @@
 //! the user is asked. Must never compact, fail a member or load a disk without the flag for it, nor exceed its allowance.
 
 mod allowance;
+mod baseline;
 mod checks;
 mod model;
 mod report;
@@ -20,6 +21,8 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 
+pub use self::baseline::Baseline;
+pub(crate) use self::baseline::read;
 pub use self::report::{Benchmark, Link, Preflight};
 use self::site::Site;
 use crate::connect::ConnectFlags;

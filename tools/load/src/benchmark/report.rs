@@ -3,6 +3,7 @@
 use kontiki_stalls::Cause;
 use serde::{Deserialize, Serialize};
 
+use super::Baseline;
 use super::model::{Model, Path};
 use super::verdict::{Verdict, exceeds};
 use crate::experiment::{Found, Outcome};
@@ -32,6 +33,12 @@ pub struct Benchmark {
     pub failover: Option<Outcome<Failovers>>,
     /// Sentences about what could not be measured.
     pub omitted: Vec<String>,
+    #[serde(default)]
+    pub label: String,
+    /// Violations of `--require`.
+    #[serde(default)]
+    pub unmet: Vec<String>,
+    pub baseline: Option<Baseline>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -64,6 +71,7 @@ impl Found for Benchmark {
         runs::failures(&self.runs)
             .into_iter()
             .chain(failover)
+            .chain(self.unmet.clone())
             .collect()
     }
 
@@ -127,6 +135,13 @@ impl Found for Benchmark {
     }
 
     fn show(&self, report: &mut Report) {
+        if !self.label.is_empty() {
+            report.title = format!("{}: {}", self.label, report.title);
+        }
+        report.lead(
+            "Compared with the baseline",
+            self.baseline.iter().flat_map(Baseline::blocks).collect(),
+        );
         let verdict = self.verdict();
         report.lead(TYPICAL, verdict.iter().flat_map(parts).collect());
         report.lead(runs::MEMBERS, Vec::from_iter(self.members()));
@@ -192,6 +207,18 @@ impl Found for Benchmark {
 }
 
 impl Benchmark {
+    /// Names the benchmark and its runs, unless `label` is empty.
+    pub(crate) fn set_label(&mut self, label: &str) {
+        label.clone_into(&mut self.label);
+        for run in self.runs.iter_mut().filter(|_| !label.is_empty()) {
+            run.label = format!("{label} {}", run.label);
+        }
+    }
+
+    pub(crate) fn after_loss_ns(&self) -> Option<u64> {
+        Some(self.verdict()?.after_loss()?.1)
+    }
+
     /// Judges the lowest rate. Returns `None` if a put has failed, or unless the links and syncs of all voters are known.
     fn verdict(&self) -> Option<Verdict<'_>> {
         let run = self.runs.first().filter(|run| run.errors() == 0)?;
@@ -261,7 +288,7 @@ impl Benchmark {
 }
 
 /// Returns the median of a member's syncs. Their mean is no substitute: it may exceed the latency of a whole put.
-fn sync_ns(member: &MemberResult) -> Option<u64> {
+pub(super) fn sync_ns(member: &MemberResult) -> Option<u64> {
     Some(member.syncs.as_ref()?.summary().p50_ns)
 }
 

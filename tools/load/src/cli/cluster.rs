@@ -4,19 +4,35 @@ use std::process::ExitCode;
 
 use super::load::stop_at_signals;
 use super::outputs::{Outputs, RunOutputs};
+use super::require::Guard;
 use crate::cluster::Cluster;
 use crate::experiment::{Experiment, Found, Outcome};
 use crate::flags::{Failure, confirm};
 use crate::{benchmark, compare, failover};
 
-pub(super) fn benchmark(spec: &benchmark::Spec, mut outputs: Outputs) -> Result<ExitCode, Failure> {
+pub(super) fn benchmark(
+    spec: &benchmark::Spec,
+    mut files: Outputs,
+    guard: &Guard,
+) -> Result<ExitCode, Failure> {
+    files.keep_in(benchmark::OUT_DEFAULT);
+    let outputs = RunOutputs {
+        files,
+        ..RunOutputs::default()
+    };
+    let saved = guard.baseline(false, &outputs)?;
+    let saved = saved.map(|path| benchmark::read(&path)).transpose()?;
     let prepared = benchmark::Prepared::new(spec)?;
     let failover = prepared.failover_spec();
     let failover = prepared.show_plan(failover.as_ref())?;
     confirm(spec.yes)?;
-    outputs.keep_in(benchmark::OUT_DEFAULT);
     outputs.prepare()?;
-    deliver(&prepared.measure(failover, &stop_at_signals()?)?, &outputs)
+    let mut outcome = prepared.measure(failover, &stop_at_signals()?)?;
+    let found = &mut outcome.found;
+    found.set_label(&guard.label);
+    found.unmet = guard.check_benchmark(found, saved.as_ref().map(|it| &it.found));
+    outcome.found.baseline = saved.map(|saved| benchmark::Baseline::of(&outcome, &saved));
+    deliver(&outcome, &outputs.files)
 }
 
 pub(super) fn compare(spec: &compare::Spec, outputs: &RunOutputs) -> Result<ExitCode, Failure> {

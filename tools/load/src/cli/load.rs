@@ -12,7 +12,7 @@ use super::against::Against;
 use super::clean::clean;
 use super::hosts::Hosts;
 use super::outputs::{RunOutputs, check_distinct};
-use super::require::{self, Requirement};
+use super::require::{self, Guard};
 use crate::connect::ConnectFlags;
 use crate::flags::{Failure, at_least, check_rate, duration, within};
 use crate::output::{note, print};
@@ -54,9 +54,8 @@ pub(super) struct LoadArguments<W: clap::Args = Keys> {
     hosts: Hosts,
     #[command(flatten)]
     outputs: RunOutputs,
-    /// Name of this run in tables and legends.
-    #[arg(long, default_value = "", help_heading = "Results")]
-    label: String,
+    #[command(flatten)]
+    guard: Guard,
     /// Process ids of the servers on this machine, to measure their CPU time and memory.
     #[arg(
         long = "server-pid",
@@ -77,18 +76,6 @@ pub(super) struct LoadArguments<W: clap::Args = Keys> {
     /// Returns exit code 0 even if operations failed. After an early end it is still 1.
     #[arg(long, help_heading = "Results")]
     allow_errors: bool,
-    /// Returns exit code 1 unless a bound is met, such as 'p99<2ms' or 'put:rate>=1000'. A factor, as in 'p99<1.2x',
-    /// is relative to --baseline or --against. May be repeated.
-    #[arg(
-        long,
-        value_name = "BOUND",
-        value_delimiter = ',',
-        help_heading = "Results"
-    )]
-    require: Vec<Requirement>,
-    /// Compares the run with a saved one: a file of --json, or a directory of --out.
-    #[arg(long, value_name = "PATH", help_heading = "Results")]
-    baseline: Option<PathBuf>,
     /// Does not read the members' /metrics each second.
     #[arg(long, help_heading = "Results")]
     no_metrics: bool,
@@ -290,7 +277,7 @@ impl<W: clap::Args> LoadArguments<W> {
         let saved = self.saved()?;
         self.outputs.prepare()?;
         spec.generators = self.hosts.start(&spec)?;
-        let sides = self.against.sides(spec, &self.label)?;
+        let sides = self.against.sides(spec, &self.guard.label)?;
         let stop = stop_at_signals()?;
         let measured = match &sides[..] {
             [spec] => self.measure(spec, &stop),
@@ -318,17 +305,13 @@ impl<W: clap::Args> LoadArguments<W> {
 
     /// Reads the runs of `--baseline`.
     fn saved(&self) -> Result<Vec<RunResult>, Failure> {
-        let Some(mut path) = self.baseline.clone() else {
-            if !self.against.is_given() && self.require.iter().any(|bound| bound.is_relative) {
-                return Err("a factor in --require needs --baseline or --against".into());
-            }
+        let Some(path) = self
+            .guard
+            .baseline(self.against.is_given(), &self.outputs)?
+        else {
             return Ok(Vec::new());
         };
-        if path.is_dir() {
-            path.push("result.json");
-        }
         let runs = ResultFile::read(&path)?.runs;
-        self.outputs.protect(&path, false)?;
         if let Some(record) = &self.record {
             check_distinct(&path, record)?;
         }
@@ -367,7 +350,9 @@ impl<W: clap::Args> LoadArguments<W> {
     /// Delivers the runs, and returns the exit code.
     fn judge(&self, mut runs: Vec<RunResult>, saved: &[RunResult]) -> Result<ExitCode, Failure> {
         let mut unmet = Vec::new();
-        for (index, violation) in require::check(&self.require, &runs, saved, self.allow_errors) {
+        for (index, violation) in
+            require::check(&self.guard.require, &runs, saved, self.allow_errors)
+        {
             runs[index].notes.push(violation.clone());
             unmet.push(violation);
         }
@@ -444,7 +429,7 @@ impl<W: clap::Args> LoadArguments<W> {
         }
         let (endpoints, access) = self.connect.resolve()?;
         Ok(RunSpec {
-            label: match self.label.as_str() {
+            label: match self.guard.label.as_str() {
                 "" if workload.stated_rate.is_some() => "workload".to_owned(),
                 "" => Vec::from_iter(workload.mix().map(|(it, _)| it.kind.name())).join("+"),
                 label => label.to_owned(),

@@ -60,7 +60,12 @@ enum Command {
     /// Deletes the keys that loads have written.
     Clean(clean::Arguments),
     /// Measures a deployed cluster and its hosts, and writes one report.
-    Benchmark(WithOutputs<benchmark::Spec, Outputs>),
+    Benchmark {
+        #[command(flatten)]
+        both: WithOutputs<benchmark::Spec, Outputs>,
+        #[command(flatten)]
+        guard: require::Guard,
+    },
     #[command(hide = true)]
     Generate,
     /// Compares kontiki with etcd in alternating runs.
@@ -104,7 +109,7 @@ pub fn main() -> ExitCode {
             load::stop_at_signals().and_then(|stop| capture::run(&spec, &stop))
         }
         Command::Run(arguments) => run::run(arguments),
-        Command::Benchmark(both) => cluster::benchmark(&both.spec, both.outputs),
+        Command::Benchmark { both, guard } => cluster::benchmark(&both.spec, both.outputs, &guard),
         Command::Generate => generators::serve().map(|()| ExitCode::SUCCESS),
         Command::Compare(both) => cluster::compare(&both.spec, &both.outputs),
         Command::Failover(both) => cluster::failover(&both.spec, &both.outputs),

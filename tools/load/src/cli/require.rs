@@ -1,13 +1,69 @@
-//! Bounds of `--require`, such as `p99<2ms`, `put:rate>=1000` or `p99<1.2x`.
+//! Flags that guard a result, and the bounds of `--require`, such as `p99<2ms`, `put:rate>=1000` or `p99<1.2x`.
 
 use std::cmp::Ordering;
+use std::path::PathBuf;
 use std::str::FromStr;
 
-use crate::flags::duration;
+use super::outputs::RunOutputs;
+use crate::benchmark::Benchmark;
+use crate::flags::{Failure, duration};
 use crate::report::Unit;
 use crate::report::pairs::distinct;
 use crate::result::{COMPARISON_FAILED, OpResult, RunResult};
 use crate::workload::Kind;
+
+#[derive(Clone, Debug, clap::Args)]
+#[command(next_help_heading = "Results")]
+pub(super) struct Guard {
+    /// Name of this run in tables and legends.
+    #[arg(long, default_value = "")]
+    pub(super) label: String,
+    /// Returns exit code 1 unless a bound is met, such as 'p99<2ms' or 'put:rate>=1000'. A factor, as in 'p99<1.2x',
+    /// is relative to --baseline or --against. May be repeated.
+    #[arg(long, value_name = "BOUND", value_delimiter = ',')]
+    pub(super) require: Vec<Requirement>,
+    /// Compares the run with a saved one: a file of --json, or a directory of --out.
+    #[arg(long, value_name = "PATH")]
+    baseline: Option<PathBuf>,
+}
+
+impl Guard {
+    /// Returns the file of `--baseline`. Fails if an output would replace it, or if a factor has no reference.
+    pub(super) fn baseline(
+        &self,
+        has_other: bool,
+        outputs: &RunOutputs,
+    ) -> Result<Option<PathBuf>, Failure> {
+        let Some(mut path) = self.baseline.clone() else {
+            if !has_other && self.require.iter().any(|bound| bound.is_relative) {
+                return Err("a factor in --require needs --baseline or --against".into());
+            }
+            return Ok(None);
+        };
+        if path.is_dir() {
+            path.push("result.json");
+        }
+        outputs.protect(&path, false)?;
+        Ok(Some(path))
+    }
+
+    /// Returns the violations of a benchmark. `rate` is that of the highest rate that held, and the others of the first.
+    pub(super) fn check_benchmark(
+        &self,
+        found: &Benchmark,
+        saved: Option<&Benchmark>,
+    ) -> Vec<String> {
+        let violations = |bound: &Requirement| {
+            let is_rate = matches!(bound.figure, Figure::Rate);
+            let saved = saved.filter(|old| found.is_comparable(old, is_rate));
+            let [own, old] = [Some(found), saved]
+                .map(|it| it?.runs.get(usize::from(is_rate)).or(it?.runs.first()));
+            let losses = [Some(found), saved].map(|it| it?.after_loss_ns());
+            own.map_or(Vec::new(), |own| bound.violations(own, old, losses))
+        };
+        self.require.iter().flat_map(violations).collect()
+    }
+}
 
 /// Bound of one figure.
 #[derive(Clone, Debug)]
@@ -20,7 +76,7 @@ pub(super) struct Requirement {
     allows_equal: bool,
     bound: f64,
     /// Whether `bound` is a factor of the figure of the baseline, or of the other cluster.
-    pub(super) is_relative: bool,
+    is_relative: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -28,6 +84,8 @@ enum Figure {
     Quantile(f64),
     Mean,
     Rate,
+    /// Expected p50 after the worst loss of one member. Only a benchmark has it.
+    AfterLoss,
     Count(fn(&OpResult) -> u64),
 }
 
@@ -51,12 +109,8 @@ pub(super) fn check(
             .iter()
             .filter(|bound| !bound.is_relative || run.pairing.is_none())
         {
-            unmet.extend(
-                bound
-                    .violations(run, old)
-                    .into_iter()
-                    .map(|why| (index, why)),
-            );
+            let violations = bound.violations(run, old, [None; 2]).into_iter();
+            unmet.extend(violations.map(|why| (index, why)));
         }
     }
     // Single pairs are too noisy for a bound, and their median would hide a stall.
@@ -81,7 +135,9 @@ pub(super) fn check(
             continue;
         };
         for bound in bounds.iter().filter(|bound| bound.is_relative) {
-            let violations = bound.violations(&ours, theirs.as_ref()).into_iter();
+            let violations = bound
+                .violations(&ours, theirs.as_ref(), [None; 2])
+                .into_iter();
             unmet.extend(violations.map(|why| {
                 (
                     0,
@@ -95,11 +151,17 @@ pub(super) fn check(
 
 impl Figure {
     /// Returns `None` for the latency of an operation that never succeeded.
-    fn of(self, run: &RunResult, done: &OpResult) -> Option<(f64, Unit)> {
+    fn of(
+        self,
+        run: &RunResult,
+        done: &OpResult,
+        after_loss_ns: Option<u64>,
+    ) -> Option<(f64, Unit)> {
         Some(match self {
             Figure::Count(of) => (of(done) as f64, Unit::Count),
             Figure::Rate => (run.per_second(done.count()), Unit::PerSecond),
             _ if done.count() == 0 => return None,
+            Figure::AfterLoss => (after_loss_ns? as f64, Unit::Nanoseconds),
             Figure::Mean => (done.latency.summary().mean_ns as f64, Unit::Nanoseconds),
             Figure::Quantile(share) => (done.latency.quantile_ns(share) as f64, Unit::Nanoseconds),
         })
@@ -108,7 +170,13 @@ impl Figure {
 
 impl Requirement {
     /// Describes each operation of the run that violates the bound. A figure that was not measured is a violation.
-    fn violations(&self, run: &RunResult, reference: Option<&RunResult>) -> Vec<String> {
+    /// `losses` has the p50 after a loss, for the run and for its reference.
+    fn violations(
+        &self,
+        run: &RunResult,
+        reference: Option<&RunResult>,
+        losses: [Option<u64>; 2],
+    ) -> Vec<String> {
         let is_meant = |done: &&OpResult| {
             self.kind
                 .is_none_or(|kind| kind.name() == Kind::name_in(&done.name))
@@ -119,17 +187,20 @@ impl Requirement {
             return vec![unmet("no such operation was measured")];
         }
         let violation = |done: &OpResult| {
-            let Some((value, unit)) = self.figure.of(run, done) else {
-                return Some(unmet(&format!("no {} succeeded", done.name)));
+            let Some((value, unit)) = self.figure.of(run, done, losses[0]) else {
+                return Some(match done.count() {
+                    0 => unmet(&format!("no {} succeeded", done.name)),
+                    _ => unmet(
+                        "that figure needs a benchmark with a floor, of three members or more",
+                    ),
+                });
             };
             let other = reference.and_then(|other| {
-                self.figure.of(
-                    other,
-                    other
-                        .operations
-                        .iter()
-                        .find(|each| each.name == done.name)?,
-                )
+                let same = other
+                    .operations
+                    .iter()
+                    .find(|each| each.name == done.name)?;
+                self.figure.of(other, same, losses[1])
             });
             let (bound, beside) = match (self.is_relative, other) {
                 (false, _) => (self.bound, String::new()),
@@ -164,7 +235,7 @@ impl FromStr for Requirement {
             None => (None, left),
         };
         let figure = figure(name.trim()).ok_or(
-            "expected a percentile such as p99.9, or mean, max, rate, errors, misses or conflicts",
+            "expected a percentile such as p99.9, or mean, max, rate, errors, misses, conflicts or after-loss",
         )?;
         let value = right.strip_prefix('=').unwrap_or(right).replace(' ', "");
         let factor = value.strip_suffix('x');
@@ -174,7 +245,9 @@ impl FromStr for Requirement {
                 .ok()
                 .filter(|factor: &f64| factor.is_finite() && *factor > 0.0)
                 .ok_or_else(|| format!("{value:?} is not a factor such as 1.2x"))?,
-            Figure::Quantile(_) | Figure::Mean => duration(&value)?.as_nanos() as f64,
+            Figure::Quantile(_) | Figure::Mean | Figure::AfterLoss => {
+                duration(&value)?.as_nanos() as f64
+            }
             Figure::Rate | Figure::Count(_) => {
                 let number = value.trim_end_matches("/s").parse::<f64>().ok();
                 number
@@ -213,6 +286,7 @@ fn figure(name: &str) -> Option<Figure> {
         "mean" => Figure::Mean,
         "max" => Figure::Quantile(1.0),
         "rate" => Figure::Rate,
+        "after-loss" => Figure::AfterLoss,
         "errors" => Figure::Count(OpResult::error_count),
         "misses" => Figure::Count(|done| done.misses),
         "conflicts" => Figure::Count(|done| done.conflicts),
@@ -269,7 +343,7 @@ mod tests {
         run.operations[1].add_error("Unavailable", "");
         let violations = |text: &str| {
             text.parse::<Requirement>()
-                .map(|bound| bound.violations(&run, Some(&run)).len())
+                .map(|bound| bound.violations(&run, Some(&run), [None; 2]).len())
         };
         for met in [
             "put:p50<51ms",
@@ -291,6 +365,7 @@ mod tests {
             "put:rate>1x",
             "p50<2x",
             "errors<1",
+            "put:after-loss<1s",
         ] {
             assert_eq!(violations(unmet), Ok(1), "{unmet}");
         }

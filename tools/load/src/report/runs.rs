@@ -30,7 +30,7 @@ use super::{Block, Chart, Columns, Facts, Report, Table, Unit, pairs};
 use crate::result::{CpuCost, Machine, OpResult, RampStep, RunResult, Summary, sum, us_per};
 
 pub(crate) use headline::failures;
-use settings::Settings;
+pub(crate) use settings::Settings;
 
 /// Limit of runs in one report.
 pub const RUNS_MAX: usize = 1_000;

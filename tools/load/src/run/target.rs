@@ -218,14 +218,8 @@ impl Survey {
             return;
         }
         let metrics = access.metrics(&self.up[0].endpoint);
-        if let Some((program, version)) = metrics.as_ref().and_then(Metrics::program) {
-            (self.target.program, self.target.version) = (program.to_owned(), version.to_owned());
-        }
-        if let Some(commit) = metrics
-            .as_ref()
-            .and_then(|page| page.label("kontiki_source_commit", "commit"))
-        {
-            self.target.version = format!("{}+{commit}", self.target.version);
+        if let Some((program, build)) = metrics.as_ref().and_then(Metrics::build) {
+            (self.target.program, self.target.version) = (program.to_owned(), build);
         }
     }
 }

@@ -9,6 +9,8 @@ pub(crate) trait MemberFacts {
     fn exceeded_since(&self, before: &Metrics, buckets: &str) -> Option<f64>;
     /// Returns the name and the version of the server. Its status has only the version of the API.
     fn program(&self) -> Option<(&'static str, &str)>;
+    /// Returns the same, with the commit if the server names one.
+    fn build(&self) -> Option<(&'static str, String)>;
     /// Returns the member's flags, and the values in force that its flags do not tell. Of these, etcd shows only a few.
     fn settings(&self) -> BTreeMap<String, String>;
     /// Returns the names of the settings that have their defaults. etcd does not tell.
@@ -31,6 +33,17 @@ impl MemberFacts for Metrics {
             .label("kontiki_version", "version")
             .map(|version| ("kontiki", version));
         kontiki.or_else(|| Some(("etcd", self.label("etcd_server_version", "server_version")?)))
+    }
+
+    fn build(&self) -> Option<(&'static str, String)> {
+        let ((program, version), commit) = (
+            self.program()?,
+            self.label("kontiki_source_commit", "commit"),
+        );
+        Some((
+            program,
+            commit.map_or(version.to_owned(), |commit| format!("{version}+{commit}")),
+        ))
     }
 
     fn settings(&self) -> BTreeMap<String, String> {

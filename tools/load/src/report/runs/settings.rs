@@ -7,10 +7,10 @@ use crate::result::RunResult;
 
 /// Values of each setting, among all members of some runs.
 /// The second part has the names of those that some member has changed, or may have.
-pub(super) struct Settings<'a>(BTreeMap<&'a str, BTreeSet<&'a str>>, BTreeSet<&'a str>);
+pub(crate) struct Settings<'a>(BTreeMap<&'a str, BTreeSet<&'a str>>, BTreeSet<&'a str>);
 
 impl<'a> Settings<'a> {
-    pub(super) fn of(runs: impl IntoIterator<Item = &'a RunResult>) -> Settings<'a> {
+    pub(crate) fn of(runs: impl IntoIterator<Item = &'a RunResult>) -> Settings<'a> {
         let mut all = Settings(BTreeMap::new(), BTreeSet::new());
         let members = runs.into_iter().flat_map(|run| &run.members);
         for member in members {
@@ -22,6 +22,12 @@ impl<'a> Settings<'a> {
             }
         }
         all
+    }
+
+    pub(crate) fn all(&self) -> impl Iterator<Item = (String, String)> {
+        self.0
+            .keys()
+            .map(|name| ((*name).to_owned(), self.shown(name)))
     }
 
     /// Lists the settings that are not defaults.

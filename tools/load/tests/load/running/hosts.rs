@@ -305,6 +305,69 @@ fn benchmark_keeps_to_its_limits() {
     );
 }
 
+/// Goal: a benchmark names what differs from a saved one, also of 0.4.0, and fails for a missed bound or an unfit baseline.
+#[test]
+fn benchmark_guards_a_fleet() {
+    let cluster = Cluster::start(1);
+    let run = |code, flags: &str| {
+        exits(
+            code,
+            &mut benchmark(&cluster, &format!("--yes --rate-max 20 {flags}")),
+        )
+    };
+    run(0, "--label old --out good --require p50<1s,rate>5");
+    let saved = cluster
+        .read("good/result.json")
+        .replace("\"--max-txn-ops\": \"128\"", "\"--max-txn-ops\": \"77\"");
+    std::fs::write(cluster.members.home().join("good/result.json"), saved).expect("written");
+    let text = run(
+        0,
+        "--label new --baseline good --require p50<1000x,rate>0.5x",
+    );
+    for part in [
+        "new: kontiki-load benchmark",
+        "Saved: old 20",
+        "--max-txn-ops 77 128",
+    ] {
+        contains(&Vec::from_iter(text.split_whitespace()).join(" "), part);
+    }
+    assert!(!text.contains("\nbuild "), "{text}");
+    let again = exits(0, &mut cluster.load("report kontiki-benchmark --verbose"));
+    assert_eq!(again, cluster.read("kontiki-benchmark/summary.txt"));
+    let released = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/results/benchmark.json");
+    std::fs::copy(released, cluster.members.home().join("released.json")).expect("copied");
+    let text = run(
+        1,
+        "--baseline released.json --require p50<1000x,rate>1000,after-loss<1s",
+    );
+    for part in [
+        "members a, b, c m1",
+        "put has no reference",
+        "rate>1000 is not met",
+        "three members or more",
+    ] {
+        contains(&Vec::from_iter(text.split_whitespace()).join(" "), part);
+    }
+    std::fs::write(
+        cluster.members.home().join("load.json"),
+        ResultFile::new(Vec::new()).to_json(),
+    )
+    .expect("written");
+    for (flags, error) in [
+        (
+            "--baseline kontiki-benchmark",
+            "would overwrite the saved result",
+        ),
+        (
+            "--baseline load.json",
+            "not a result that this version of benchmark reads",
+        ),
+        ("--require p50<2x", "needs --baseline"),
+    ] {
+        contains(&run(1, flags), error);
+    }
+}
+
 /// Goal: neither Ctrl-C nor a kill leaves keys behind.
 #[test]
 fn interrupted_benchmark() {
