@@ -15,7 +15,7 @@ use crate::result::{FORMAT_VERSION, MemberResult, RunResult, sum};
 
 const NO_FLOOR: &str = "The floor of the hardware is unknown. It needs a first rate without errors, links between the \
                         members that fit its latency, and the single syncs that only Kontiki records.";
-const TYPICAL: &str = "A typical put";
+const TYPICAL: &str = "A typical put at the leader, at the first rate";
 
 /// Findings of a benchmark. `report` and `--baseline` can also read its file as a result of ordinary runs.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -146,7 +146,7 @@ impl Found for Benchmark {
         report.lead(TYPICAL, verdict.iter().flat_map(parts).collect());
         report.lead(runs::MEMBERS, Vec::from_iter(self.members()));
         report.push(
-            "Other leaders and losses",
+            "Floor and expected p50, for each leader and loss",
             verdict.iter().flat_map(cases).collect(),
         );
         let mut sections = runs::report(&self.runs).sections.into_iter();
@@ -167,6 +167,20 @@ impl Found for Benchmark {
             [charts, take(runs::RATES)].concat(),
         );
         report.push(runs::STAGES, take(runs::STAGES));
+        if let Some(outcome) = &self.failover {
+            // Percentiles of single trials would say nothing.
+            let is_text = |block: &Block| !matches!(block, Block::Table(_) | Block::Chart(_));
+            let trials = outcome
+                .report()
+                .sections
+                .into_iter()
+                .filter(|it| it.heading == "Trials");
+            let texts = outcome.found.opening().into_iter().filter(is_text);
+            report.push(
+                "Failover",
+                trials.flat_map(|it| it.blocks).chain(texts).collect(),
+            );
+        }
         let told = self.runs.last().and_then(runs::obstacles);
         let causes = (texts.into_iter())
             .filter(|it| matches!(it, Block::Text(_)) && Some(it) != told.as_ref());
@@ -176,24 +190,11 @@ impl Found for Benchmark {
             .name("to", |link| link.to.as_str())
             .time("round trip", |link| link.round_trip_ns);
         report.push("Links", vec![links.block()]);
-        for Preflight { member, output } in &self.preflights {
-            report.push(
-                format!("Preflight of {member}"),
-                vec![Block::Verbatim(output.clone())],
-            );
-        }
-        if let Some(outcome) = &self.failover {
-            report.push("Failover", outcome.found.opening());
-            for section in outcome
-                .report()
-                .sections
-                .into_iter()
-                .skip(1)
-                .filter(|it| it.heading != runs::SETUP)
-            {
-                report.push(format!("Failover: {}", section.heading), section.blocks);
-            }
-        }
+        let outputs = self
+            .preflights
+            .iter()
+            .map(|it| Block::Verbatim(format!("Preflight of {}\n{}", it.member, it.output)));
+        report.push("Preflight", outputs.collect());
         report.push("Requests by member", take(runs::MEMBERS));
         for section in sections {
             report.push(section.heading, section.blocks);
@@ -296,10 +297,7 @@ fn parts(verdict: &Verdict<'_>) -> [Block; 2] {
     let parts = verdict.parts();
     let total_ns = sum(parts.iter().map(|(_, ns)| *ns));
     let table = Table::of(&parts)
-        .name(
-            "part of p50 at the leader, at the first rate",
-            |(name, _)| name.as_str(),
-        )
+        .name("part of p50", |(name, _)| name.as_str())
         .time("time", |(_, ns)| *ns)
         .figure("share", Unit::Share, |(_, ns)| *ns as f64 / total_ns as f64);
     let chart = BarChart {
@@ -319,9 +317,7 @@ fn cases(verdict: &Verdict<'_>) -> Option<Block> {
     let model = &verdict.model;
     let mut table = Table::of(&model.members).name("leader", |(name, _)| *name);
     for lost in [None].into_iter().chain(model.names().map(Some)) {
-        let heading = lost.map_or("floor, p50 with all up".to_owned(), |it| {
-            format!("without {it}")
-        });
+        let heading = lost.map_or("all up".to_owned(), |it| format!("without {it}"));
         let times = |path: Path<'_>| {
             format!(
                 "{}, {}",

@@ -42,7 +42,7 @@ struct Marks {
 
 /// Partial and failed results in the files are no failure.
 pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
-    let mut runs = Vec::new();
+    let mut files = Vec::new();
     for path in &arguments.files {
         let file = &result_file(path)?;
         let (name, text) = (file.display().to_string(), read_whole(file)?);
@@ -63,8 +63,24 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
             }
             Marks { .. } => match ResultFile::from_json(&name, &text)?.runs {
                 read if read.is_empty() => return Err(empty(&name)),
-                read => runs.extend(read),
+                read => files.push((path, read)),
             },
+        }
+    }
+    let mut runs = Vec::new();
+    for (path, own) in &files {
+        let others = || files.iter().filter(|it| it.0 != *path).flat_map(|it| &it.1);
+        for run in own {
+            // Only their files tell apart two runs of one load and label.
+            let has_twin = |run: &RunResult| {
+                others().any(|it| it.label == run.label && it.load() == run.load())
+            };
+            let is_ambiguous =
+                !arguments.merge && run.pairing.is_none() && own.iter().any(has_twin);
+            let label = &mut runs.push_mut(run.clone()).label;
+            if is_ambiguous {
+                *label = format!("{} {label}", path.display());
+            }
         }
     }
     if arguments.merge {

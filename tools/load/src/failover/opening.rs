@@ -107,8 +107,13 @@ fn of_trials(cell: &Cell) -> String {
     };
     let medians: Vec<String> = by_fault(trials).map(median).collect();
     let role = if led { "the leader" } else { "a follower" };
+    let median = if medians.len() as u64 == count {
+        ""
+    } else {
+        "median "
+    };
     format!(
-        "In {} of {role}, the median failover was {}",
+        "In {} of {role}, the {median}failover was {}",
         counted(count, "fault"),
         listed(&medians)
     )
@@ -346,7 +351,7 @@ pub(super) mod tests {
         (cell.elections_quiet, cell.elections_loaded) = (None, None);
         cell.trials[1].fault = Fault::Terminate;
         cell.trials[1].longest_gap_ns = Some(30_000_000);
-        let times = "In 2 faults of the leader, the median failover was 10 ms after kill and 30 ms after terminate";
+        let times = "In 2 faults of the leader, the failover was 10 ms after kill and 30 ms after terminate";
         check(vec![cell.clone()], &format!("{times}."));
         cell.trials[0].lost = 1;
         check(vec![cell], &format!("{times}, but the run failed."));

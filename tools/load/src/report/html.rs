@@ -5,6 +5,8 @@ use maud::{DOCTYPE, Markup, PreEscaped, html};
 use super::{Block, Chart, Report, Section};
 
 const STYLE: &str = include_str!("style.css");
+/// Sections that follow the result openly. The others are folded.
+const OPEN_SECTIONS_MAX: usize = 8;
 /// With this policy the page can load nothing, whatever it contains. maud would not close these elements for XML.
 const META: &str = r#"<meta charset="utf-8"/>
 <meta name="viewport" content="width=device-width, initial-scale=1"/>
@@ -15,7 +17,7 @@ pub(super) fn page(report: &Report) -> String {
         (DOCTYPE)
         html lang="en" {
             head { (PreEscaped(META)) title { (report.title) } style { (PreEscaped(STYLE)) } }
-            body { main { h1 { (report.title) } @for each in &report.sections { (section(each)) } } }
+            body { main { h1 { (report.title) } @for (at, each) in report.sections.iter().enumerate() { (section(each, at)) } } }
         }
     };
     permitted(&page) + "\n"
@@ -29,15 +31,17 @@ pub(super) fn permitted(markup: &Markup) -> String {
     markup.0.replace(is_forbidden, "\u{fffd}")
 }
 
-fn section(section: &Section) -> Markup {
+fn section(section: &Section, number: usize) -> Markup {
     let has_lines = |block: &Block| matches!(block, Block::Chart(Chart::Line(_)));
-    html! {
-        section {
-            @if !section.heading.is_empty() { h2 { (section.heading) } }
-            @for group in section.blocks.chunk_by(|a, b| has_lines(a) && has_lines(b)) {
-                @for each in group { (block(each, group.len() > 1)) "\n" }
-            }
+    let heading = html! { @if !section.heading.is_empty() { h2 { (section.heading) } } };
+    let blocks = html! {
+        @for group in section.blocks.chunk_by(|a, b| has_lines(a) && has_lines(b)) {
+            @for each in group { (block(each, group.len() > 1)) "\n" }
         }
+    };
+    match number <= OPEN_SECTIONS_MAX {
+        true => html! { section { (heading) (blocks) } },
+        false => html! { details { summary { (heading) } (blocks) } },
     }
 }
 

@@ -211,14 +211,14 @@ impl Table {
 
     pub(super) fn to_html(&self) -> Markup {
         let align = |heading: &Heading| if heading.number { "number" } else { "name" };
-        let data = |cell: &Cell, heading| {
+        let data = |cell: &Cell, heading: &Heading| {
             let is_long = cell.text.chars().count() > CELL_CHARACTERS_IN_ONE_LINE;
             let [good, bad] = [true, false].map(|better| cell.better == Some(better));
-            html! { td.(align(heading)).good[good].bad[bad].long[is_long] { (cell.text) } }
+            html! { td.(align(heading)).good[good].bad[bad].long[is_long] data-name=(heading.name) { (cell.text) } }
         };
         html! {
-            // A wide table scrolls inside the page.
-            div.wide { table {
+            // A wide table scrolls inside the page, also by keyboard. On a phone, its cells wrap, each with its heading.
+            div.wide.many[self.headings.len() > 3] tabindex="0" { table {
                 thead { tr { @for it in &self.headings { th.(align(it)) scope="col" { (it.name) } } } }
                 tbody { @for row in &self.rows {
                     tr { @for (cell, heading) in row.iter().zip(&self.headings) { (data(cell, heading)) } } "\n"

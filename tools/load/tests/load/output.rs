@@ -151,6 +151,16 @@ fn benchmark_and_generators_of_cb80554e() {
     check("lost.json", &[&["put", "262"], &["10.77.0.5", "lost:"]]);
 }
 
+/// Goal: runs of one load and label are named by their files, and the sentence compares their p50.
+#[test]
+fn equal_labels_are_told_apart() {
+    let report = printed(["report", "generators.json", "lost.json"]);
+    assert!(
+        report.contains("p50 of") && report.contains("lost.json put") && !report.contains("(2)"),
+        "{report}"
+    );
+}
+
 /// Goal: the runs of two programs never become one result.
 #[test]
 fn merge_needs_one_target() {

@@ -75,7 +75,12 @@ impl Chart {
         };
         let width = match self {
             Chart::Line(_) if has_neighbour => "half",
+            Chart::Bars(_) => "bars",
             _ => "whole",
+        };
+        let for_phone = match self {
+            Chart::Line(chart) if !has_neighbour => chart.draw(canvas::NARROW),
+            _ => None,
         };
         let note = match self {
             Chart::Line(chart) => chart.note.clone(),
@@ -93,7 +98,8 @@ impl Chart {
                     // The title already gives a single name.
                     @if names.len() > 1 { div.legend { @for entry in names { (legend_entry(entry)) } } }
                     // Plotters has escaped its texts.
-                    div role="img" aria-label=(self.title()) { (PreEscaped(svg)) }
+                    div role="img" aria-label=(self.title()) tabindex=[(width == "whole").then_some(0)] { (PreEscaped(svg)) }
+                    @if let Some(svg) = for_phone { div.phone role="img" aria-label=(self.title()) { (PreEscaped(svg)) } }
                 } @else {
                     p.note { "No data to draw." }
                 }

@@ -170,10 +170,31 @@ fn of_unpaired(runs: &[RunResult]) -> String {
         false => " (the runs are not paired, so a difference may be noise)",
     };
     format!(
-        "The p99 latency{of} was {}{}{noise}",
+        "The p99 latency{of} was {}{}{}{noise}",
         listed(&pairs::distinct(named)),
-        pairs::in_runs_of(runs.iter().map(|run| run.duration))
+        pairs::in_runs_of(runs.iter().map(|run| run.duration)),
+        largest_change(runs).unwrap_or_default()
     )
+}
+
+/// Names the two runs of one load and different labels whose p50 differs most.
+fn largest_change(runs: &[RunResult]) -> Option<String> {
+    let medians = Vec::from_iter(
+        runs.iter()
+            .map(|run| (run, run.latency().quantile_ns(0.5) as f64)),
+    );
+    let pairs = medians
+        .iter()
+        .flat_map(|a| medians.iter().map(move |b| (a.0, b.0, a.1 / b.1)));
+    let alike = pairs
+        .filter(|(a, b, ratio)| a.label != b.label && a.load() == b.load() && ratio.is_normal());
+    let (slow, fast, ratio) = alike.max_by(|a, b| a.2.total_cmp(&b.2))?;
+    Some(format!(
+        "; p50 of {} was {} times that of {}",
+        slow.label,
+        Unit::Ratio.format(ratio),
+        fast.label
+    ))
 }
 
 fn of_pairs(first: &Comparison, comparisons: &[Comparison]) -> String {

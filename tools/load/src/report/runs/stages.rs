@@ -14,7 +14,7 @@ const BARS_MAX: usize = 12;
 const REST: &str = "client and link";
 const EXPLANATION: &str = "Each row is the mean of real requests around that percentile, as the members have sampled them. \
     `peer` is the wait for other members beyond the member's own sync. `client and link` is the rest of the latency: the \
-    generator, the network, and the wait in the member's socket.";
+    generator, the network, and the wait in the member's socket. A percentile with fewer than three requests above it has no row.";
 
 pub(super) fn blocks(shown: &Shown<'_>) -> Vec<Block> {
     let rows = shown.rows(|run| {
@@ -25,16 +25,22 @@ pub(super) fn blocks(shown: &Shown<'_>) -> Vec<Block> {
     if rows.is_empty() {
         return Vec::new();
     }
+    let ns = Unit::Nanoseconds;
     // With a common axis, the median would be too short to see.
     let chart = |percent: f64| {
         let bar = |(run, (row, rest_us)): &(&Run<'_>, (&Breakdown, f64))| Bar {
             name: format!("{}{}", shown.prefix(run), row.name()),
-            values: row.stages_us.into_iter().chain([*rest_us]).collect(),
+            values: row
+                .stages_us
+                .into_iter()
+                .chain([*rest_us])
+                .map(|us| us * 1e3)
+                .collect(),
         };
         let own = rows.iter().filter(|(_, (row, _))| row.percent == percent);
         Block::Chart(Chart::Bars(BarChart {
             title: format!("Requests around p{percent}"),
-            unit: Unit::Microseconds,
+            unit: ns,
             parts: STAGES
                 .into_iter()
                 .chain([REST])
@@ -47,12 +53,12 @@ pub(super) fn blocks(shown: &Shown<'_>) -> Vec<Block> {
         .table(&rows)
         .name("requests", |(_, (row, _))| row.name());
     for (at, name) in STAGES.into_iter().enumerate() {
-        table = table.number(name, |(_, (row, _))| micros(row.stages_us[at]));
+        table = table.figure(name, ns, |(_, (row, _))| row.stages_us[at] * 1e3);
     }
     let table = table
-        .number(REST, |(_, (_, rest_us))| micros(*rest_us))
-        .number("total", |(_, (row, rest_us))| {
-            micros(row.length_us() + rest_us)
+        .figure(REST, ns, |(_, (_, rest_us))| rest_us * 1e3)
+        .figure("total", ns, |(_, (row, rest_us))| {
+            (row.length_us() + rest_us) * 1e3
         })
         .name("usual peer", |(_, (row, _))| {
             row.peer.as_deref().unwrap_or("-")
@@ -74,8 +80,4 @@ fn rest_us(run: &RunResult, row: &Breakdown) -> Option<f64> {
     }
     let total_us = all.quantile_ns(row.percent / 100.0) as f64 / 1e3;
     (all.count() > 0).then(|| (total_us - row.length_us()).max(0.0))
-}
-
-fn micros(value: f64) -> String {
-    format!("{} us", crate::report::number::whole(value.round() as u64))
 }
