@@ -1,10 +1,12 @@
 // The console in headless Chromium, against real members. `tools/test console` installs the tools and runs this file.
 
 const assert = require("node:assert/strict");
-const { execFileSync } = require("node:child_process");
+const { mkdtempSync, rmSync, writeFileSync } = require("node:fs");
+const { tmpdir } = require("node:os");
+const { join } = require("node:path");
 const { after, before, describe, test } = require("node:test");
 const { setTimeout: pause } = require("node:timers/promises");
-const { chromium } = require("playwright-core");
+const { launch } = require("./browser.cjs");
 const { PATIENCE_MS, ctl, eventually, freePort, start } = require("./members.cjs");
 
 /** @import { TestContext } from "node:test" */
@@ -16,16 +18,16 @@ const MARKUP = "<img src=x onerror=alert(1)>";
 /** @type {import("playwright-core").Browser} */
 let browser;
 before(async () => {
-  const find = "command -v chromium || { echo 'chromium is missing: install it, or set CHROMIUM_BIN' >&2; exit 1; }";
-  const executablePath = process.env.CHROMIUM_BIN ?? String(execFileSync("sh", ["-c", find])).trim();
-  browser = await chromium.launch({ executablePath, args: ["--disable-gpu", "--disable-quic"] });
+  browser = await launch();
 });
 after(() => browser.close());
 
 describe("the console", { concurrency: true }, () => {
   test("three members", { concurrency: 1 }, threeMembers);
+  test("long heartbeats are no silence", longHeartbeats);
   test("a new page has the history", history);
   test("login and permissions, over TLS and with shards", logins);
+  test("signed tokens, single keys and failed pages", deadEnds);
   test("the policy, the metrics port and the flag", guards);
 });
 
@@ -55,6 +57,13 @@ const visit = (page, view) => page.getByRole("navigation").getByRole("link", { n
 async function search(page, prefix) {
   await page.getByRole("textbox", { name: "Prefix" }).fill(prefix);
   await page.keyboard.press("Enter");
+}
+
+/** @param {Page} page @param {string} user @param {string} password */
+async function logIn(page, user, password) {
+  await page.locator("#login:not([inert])").getByLabel("User").fill(user);
+  await page.getByLabel("Password").fill(password);
+  await page.getByRole("button", { name: "Log in" }).click();
 }
 
 /** @param {Member} member @param {string} path @param {object} message */
@@ -148,12 +157,23 @@ async function threeMembers(t) {
     await keys.filter({ hasText: "/app/\\xff\\x5cé" }).click();
     await page.reload();
     await shows(values, "\\x00binary");
+
+    await put("/two  spaces", "\\x00 \\n");
+    await call(leader, "kv/deleterange", { key: btoa("/two  spaces") });
+    await page.goto(`${leader.url}/ui#keys?key=/two++spaces`);
+    await shows(card(page, "History"), "Deleted at revision");
+    await shows(values, "\\x5cx00 \\n");
+    assert.equal(await card(page, "History").locator("h3").innerText(), "/two  spaces");
   });
 
   await t.test("the usage has sizes by prefix, and the busiest key", async () => {
     await visit(page, "Usage");
     const sizes = card(page, "Size by prefix");
     await shows(sizes.getByRole("row"), /^\/many\/120/);
+    await shows(sizes, /Counted at \d\d:\d\d:\d\d/);
+    // About four of these keys were sampled, and each had one write.
+    await shows(card(page, "Busiest keys"), "Estimates");
+    assert.doesNotMatch(String(await card(page, "Busiest keys").textContent()), /\/many\//);
     await sizes.getByRole("link", { name: "/app/" }).click();
     await shows(sizes.getByRole("row"), `/app/${MARKUP}`);
     await eventually(async () => {
@@ -170,6 +190,7 @@ async function threeMembers(t) {
     t.after(() => follower.process.kill("SIGCONT"));
     follower.process.kill("SIGSTOP");
     await shows(card(watching.page, "Members").getByRole("row").filter({ hasText: follower.name }), "Silent");
+    await shows(watching.page.locator("#status"), "Warning");
   });
 
   await t.test("a handover and a killed leader appear with their causes", async (t) => {
@@ -187,6 +208,13 @@ async function threeMembers(t) {
     await shows(card(watching.page, "Members").getByRole("row").filter({ hasText: second.name }), "Unreachable");
     t.diagnostic(`the killed leader appeared after ${Date.now() - killed} ms`);
     await shows(watching.page.getByRole("alert"), `no connection to member ${second.name}`);
+    const successor = await eventually(async () => {
+      const statuses = await Promise.all([first, other].map((member) => call(member, "maintenance/status", {})));
+      return [first, other][statuses.findIndex((status) => status.leader === status.header.member_id)] ?? assert.fail();
+    });
+    const leading = await open(successor);
+    await shows(card(leading.page, "Members").getByRole("row").filter({ hasText: second.name }), "Unreachable–");
+    await leading.page.close();
     await visit(watching.page, "Timeouts");
     await shows(card(watching.page, "Recent elections"), `The connection to ${second.name} was closed`);
     assert.deepEqual([...errors, ...watching.errors], []);
@@ -197,6 +225,20 @@ async function threeMembers(t) {
     other.process.kill("SIGKILL");
     await shows(watching.page.getByRole("alert"), "does not report its state");
   });
+}
+
+/** @param {TestContext} t */
+async function longHeartbeats(t) {
+  const members = await start(t, ["m1", "m2", "m3"]);
+  await ctl(members[0] ?? assert.fail(), "timeouts", "set", "--heartbeat-interval=2000", "--election-timeout=20000");
+  const { leader } = await roles(members);
+  const { page } = await open(leader);
+  t.after(() => page.close());
+  // These polls span three heartbeats.
+  for (let polls = 0; polls < 12; polls++) {
+    await page.waitForResponse(`${leader.url}/ui/state`);
+    assert.doesNotMatch(String(await card(page, "Members").textContent()), /Silent/);
+  }
 }
 
 /** @param {TestContext} t */
@@ -255,21 +297,18 @@ async function logins(t) {
     await ctl(member, ...line.split(" "));
   }
   const { page, errors } = await open(member);
-  const logIn = async (/** @type {string} */ user, /** @type {string} */ password) => {
-    await page.locator("#login:not([inert])").getByLabel("User").fill(user);
-    await page.getByLabel("Password").fill(password);
-    await page.getByRole("button", { name: "Log in" }).click();
-  };
   for (const headers of [undefined, { Authorization: "expired.1" }]) {
     assert.equal((await page.request.get(`${member.url}/ui/state`, { headers })).status(), 401);
     assert.equal((await page.request.get(`${member.url}/ui/state?history`, { headers })).status(), 401);
   }
-  await logIn("ann", "wrong");
+  await logIn(page, "ann", "wrong");
   await shows(page.getByRole("alert"), "invalid user ID or password");
   assert.equal(await page.locator("main").textContent(), "");
 
-  await logIn("ann", "ann-password");
+  await logIn(page, "ann", "ann-password");
   await shows(card(page, "Members"), "m1");
+  await shows(card(page, "Leader"), "of shard 0");
+  await shows(card(page, "Keys"), /in all shards; revision \d+ of shard 0/);
   await visit(page, "Usage");
   await shows(page.getByRole("alert"), "Usage needs a user with the role root");
   await page.goto(`${member.url}/ui#keys?prefix=/app/&key=/secret`);
@@ -278,7 +317,7 @@ async function logins(t) {
   await shows(card(page, "History"), "readable");
 
   await page.getByRole("button", { name: "Log out" }).click();
-  await logIn("root", "root-password");
+  await logIn(page, "root", "root-password");
   await visit(page, "Keys");
   const keys = card(page, "Keys").getByRole("link");
   await shows(keys, "/secret");
@@ -290,6 +329,60 @@ async function logins(t) {
     errors.filter((error) => !/status of 40[013]/.test(error)),
     [],
   );
+}
+
+/** @param {TestContext} t */
+async function deadEnds(t) {
+  const home = mkdtempSync(join(tmpdir(), "console-"));
+  t.after(() => rmSync(home, { recursive: true }));
+  writeFileSync(join(home, "key"), crypto.randomUUID());
+  const [member] = await start(t, ["m1"], "--bcrypt-cost=4", `--auth-token=jwt,sign-method=HS256,priv-key=${home}/key`);
+  assert(member);
+  await Promise.all(Array.from({ length: 120 }, (_, at) => call(member, "kv/put", { key: btoa(`/k${1000 + at}`) })));
+  for (const line of [
+    "put /gone old",
+    "compaction 122",
+    "del /gone",
+    "put /one readable",
+    "user add root:secret",
+    "user grant-role root root",
+    "user add ann:secret",
+    "role add one",
+    "role grant-permission one read /one",
+    "user grant-role ann one",
+    "auth enable",
+  ]) {
+    await ctl(member, ...line.split(" "));
+  }
+  const { page } = await open(member);
+  t.after(() => page.close());
+  /** Holds the next request to a path until the page shows a text, and then fails it. */
+  const failWhile = (/** @type {string} */ path, /** @type {Locator} */ element, /** @type {string} */ text) =>
+    page.route(`**/v3/${path}`, (route) => shows(element, text).then(() => route.abort()), { times: 1 });
+  await failWhile("auth/authenticate", page.locator("#login"), "Logging in…");
+  await logIn(page, "ann", "secret");
+  await shows(page.getByRole("alert"), "The login failed");
+  await logIn(page, "ann", "secret");
+  await visit(page, "Keys");
+  await search(page, "/one");
+  await card(page, "Keys").getByRole("link", { name: "/one" }).click();
+  await shows(card(page, "History"), "readable");
+
+  await ctl(member, "--user=root:secret", "user", "add", "bob:secret");
+  await search(page, "/k");
+  await shows(page.getByRole("alert"), "Your login has ended");
+  await logIn(page, "root", "secret");
+  await shows(card(page, "Keys"), "More keys");
+  await failWhile("kv/range", card(page, "Keys"), "Loading…");
+  await page.getByRole("button", { name: "More keys" }).click();
+  await page.getByRole("button", { name: "Try again" }).click();
+  await shows(card(page, "Keys"), "/k1119");
+  assert.equal(await card(page, "Keys").getByRole("link").count(), 120);
+
+  await page.goto(`${member.url}/ui#keys?key=/gone`);
+  await shows(card(page, "History"), /Deleted at revision.*old/);
+  await page.goto(`${member.url}/ui#keys?key=/never`);
+  await shows(card(page, "History"), "This key does not exist");
 }
 
 /** @param {TestContext} t */

@@ -46,10 +46,11 @@ async function eventually(attempt) {
   }
 }
 
-/** Runs `kontiki ctl` until it succeeds. @param {Member} member @param {string[]} words */
+/** Runs `kontiki ctl` or `kontiki timeouts` until it succeeds. @param {Member} member @param {string[]} words */
 function ctl(member, ...words) {
   const tls = member.url.startsWith("https") ? ["--insecure-skip-tls-verify"] : [];
-  const line = ["ctl", `--endpoints=${member.url}`, "--command-timeout=60s", ...tls, ...words];
+  const command = words[0] === "timeouts" ? words : ["ctl", ...words];
+  const line = [...command, `--endpoints=${member.url}`, "--command-timeout=60s", ...tls];
   let isRetry = false;
   return eventually(async () => {
     try {

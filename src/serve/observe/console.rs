@@ -143,7 +143,8 @@ fn members(facts: &Facts, root: &Figures) -> Value {
             "client_urls": member.client_ur_ls,
             "is_learner": member.is_learner,
             "is_connected": facts.reaches(member),
-            "lag_entries": lag.and_then(|(_, lag)| *lag),
+            // Until a follower responds to a new leader, it seems to lack the whole log.
+            "lag_entries": lag.and_then(|(_, lag)| lag.filter(|lag| *lag < root.status.raft_index)),
         })
     });
     rows.collect()

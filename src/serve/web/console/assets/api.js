@@ -47,6 +47,7 @@
  * @property {boolean} is_learner
  * @property {boolean} is_connected
  * @property {number | null} lag_entries
+ * @property {boolean} [is_silent] Set by this page.
  *
  * @typedef {object} Election
  * @property {number} time_ms
@@ -78,10 +79,15 @@
 
 const TOKEN = "kontiki-token";
 const STATE_TIMEOUT_MS = 5_000;
+const CALL_TIMEOUT_MS = 120_000;
+/** Time for which a watch looks for deletions. */
+const SEARCH_MS = 1_500;
 
 /** gRPC's codes. */
 export const PERMISSION_DENIED = 7;
 export const OUT_OF_RANGE = 11;
+/** etcd's text for a signed token from before a change of any user or role. It has no code of its own. */
+const OLD_TOKEN = "etcdserver: revision of auth store is old";
 
 /** An error that the member has responded with. */
 export class CallError extends Error {
@@ -98,8 +104,11 @@ export class CallError extends Error {
 /** @param {string} path @param {RequestInit} options */
 async function request(path, options) {
   const response = await fetch(path, { cache: "no-store", ...options });
-  if (!response.ok) throw new CallError(response.status, await response.text());
-  return response.json();
+  if (response.ok) return response;
+  const error = new CallError(response.status, await response.text());
+  // The next poll then asks for a login.
+  if (error.message === OLD_TOKEN) forgetToken();
+  throw error;
 }
 
 /** @returns {Record<string, string>} */
@@ -109,21 +118,44 @@ function authorization() {
 }
 
 /** @param {boolean} withHistory @returns {Promise<State>} */
-export function fetchState(withHistory) {
+export async function fetchState(withHistory) {
   const path = withHistory ? "/ui/state?history" : "/ui/state";
-  return request(path, { headers: authorization(), signal: AbortSignal.timeout(STATE_TIMEOUT_MS) });
+  return (await request(path, { headers: authorization(), signal: AbortSignal.timeout(STATE_TIMEOUT_MS) })).json();
+}
+
+/** @param {string} path @param {object} message */
+function post(path, message, headers = authorization()) {
+  const signal = AbortSignal.timeout(CALL_TIMEOUT_MS);
+  return request(`/v3/${path}`, { method: "POST", headers, body: JSON.stringify(message), signal });
 }
 
 /** Makes a call through the JSON gateway. @param {"kv/range" | "kontiki/usage"} path @param {object} message */
-export function call(path, message) {
-  return request(`/v3/${path}`, { method: "POST", headers: authorization(), body: JSON.stringify(message) });
+export async function call(path, message) {
+  return (await post(path, message)).json();
+}
+
+/**
+ * Returns the revision of a key's last deletion, if a short watch of the history finds one.
+ * @param {string} key @returns {Promise<string | undefined>}
+ */
+export async function lastDeletion(key, start_revision = "1") {
+  const message = { create_request: { key: btoa(key), start_revision, filters: ["NOPUT"] } };
+  const reader = (await post("watch", message)).body?.pipeThrough(new TextDecoderStream()).getReader();
+  // A watch does not tell when it has reached the present.
+  setTimeout(() => reader?.cancel(), SEARCH_MS);
+  let text = "";
+  for (let piece = await reader?.read(); piece && !piece.done; piece = await reader?.read()) text += piece.value;
+  const lines = text.split("\n").slice(0, -1);
+  const results = lines.map((line) => JSON.parse(line).result ?? {});
+  const compacted = results.find((result) => result.compact_revision)?.compact_revision;
+  if (compacted && start_revision === "1") return lastDeletion(key, compacted);
+  return results.flatMap((result) => result.events ?? []).at(-1)?.kv.mod_revision;
 }
 
 /** @param {string} name @param {string} password */
 export async function logIn(name, password) {
-  const body = JSON.stringify({ name, password });
-  const { token } = await request("/v3/auth/authenticate", { method: "POST", body });
-  sessionStorage.setItem(TOKEN, token);
+  const response = await post("auth/authenticate", { name, password }, {});
+  sessionStorage.setItem(TOKEN, (await response.json()).token);
 }
 
 export function forgetToken() {

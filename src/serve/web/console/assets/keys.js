@@ -1,7 +1,7 @@
 // The key browser: the keys with a prefix, and the versions of one key. Its reads need no leader.
 
 /** @import { State, View } from "./api.js" */
-import { CallError, call, OUT_OF_RANGE } from "./api.js";
+import { CallError, call, lastDeletion, OUT_OF_RANGE } from "./api.js";
 import { address, badge, card, empty, failure, html, prefixForm } from "./dom.js";
 import { count, keyText, parseKey, size, utf8, valueText } from "./text.js";
 
@@ -30,6 +30,10 @@ export function keysView(parameters, state) {
 
   async function* links() {
     for await (const bytes of keysWith(parseKey(prefix), state.shard_prefixes)) {
+      if (bytes instanceof Error) {
+        yield bytes;
+        continue;
+      }
       const key = keyText(bytes);
       const isSelected = key === parameters.get("key");
       const link = html(
@@ -54,7 +58,7 @@ export function keysView(parameters, state) {
     links(),
     KEYS_PER_PAGE,
     "More keys",
-    "Your user may not read all these keys. Enter a prefix that it may read.",
+    "Your user may not read all these keys. Enter a prefix or a whole key that it may read.",
   );
   select(parameters.get("key"));
   return {
@@ -68,30 +72,44 @@ export function keysView(parameters, state) {
 }
 
 /**
- * Appends the next elements of a source, and a button for more.
- * @param {HTMLElement} parent @param {AsyncIterator<Node>} source @param {number} limit
+ * Appends the next elements of a source, and a button for more. After an error, that button tries again.
+ * @param {HTMLElement} parent @param {AsyncIterator<Node | Error>} source @param {number} limit
  * @param {string} label Text of the button. @param {string} remedy Advice for a missing permission.
  * @param {Node} [first] Element that was read ahead.
  */
 async function page(parent, source, limit, label, remedy, first) {
-  try {
-    /** @type {Node | undefined} */
-    let next = first ?? (await source.next()).value;
-    if (!next) parent.append(empty("Nothing found"));
-    for (let shown = 0; next && shown < limit; shown++) {
-      parent.append(next);
-      next = (await source.next()).value;
+  const end = parent.appendChild(html("div", { class: "stack", role: "status" }, empty("Loading…")));
+  /** @type {Node | Error | undefined} */
+  let next = first ?? (await source.next()).value;
+  for (let shown = 0; next instanceof Node && shown < limit; shown++) {
+    end.before(next);
+    next = (await source.next()).value;
+  }
+  if (!next) return parent.firstChild === end ? end.replaceChildren(empty("Nothing found")) : end.remove();
+  const button = html("button", {}, next instanceof Error ? "Try again" : label);
+  end.replaceChildren(...(next instanceof Error ? [failure(next, remedy)] : []), button);
+  button.addEventListener("click", () => {
+    end.remove();
+    page(parent, source, limit, label, remedy, next instanceof Node ? next : undefined);
+  });
+}
+
+/**
+ * Returns the result of a request. Yields each error, and repeats the request when the reader continues.
+ * @template T @param {() => Promise<T>} attempt @returns {AsyncGenerator<Error, T>}
+ */
+async function* retried(attempt) {
+  for (;;) {
+    try {
+      return await attempt();
+    } catch (error) {
+      yield error instanceof Error ? error : new Error(String(error));
     }
-    if (!next) return;
-    const button = parent.appendChild(html("button", {}, label));
-    button.addEventListener("click", () => {
-      button.remove();
-      page(parent, source, limit, label, remedy, next);
-    });
-  } catch (error) {
-    parent.append(failure(error, remedy));
   }
 }
+
+/** @param {object} request @returns {Promise<{kvs?: KeyValue[], more?: boolean}>} */
+const range = (request) => call("kv/range", { ...request, serializable: true });
 
 /** Returns the first key behind all keys with a prefix. @param {string} prefix */
 function prefixEnd(prefix) {
@@ -108,12 +126,17 @@ async function* keysWith(prefix, shardPrefixes) {
     return [bare, `${bare}\0`, shard, prefixEnd(shard)];
   });
   let from = prefix || "\0";
+  // A user may be allowed to read this key, but not the whole prefix.
+  const own = prefix && (await range({ key: btoa(prefix), keys_only: true }).catch(() => undefined))?.kvs;
+  if (own) {
+    yield prefix;
+    from = `${prefix}\0`;
+  }
   const inner = [...new Set(borders)].filter((border) => border > from && (end === NO_END || border < end));
   for (const to of [...inner.sort(), end]) {
     for (let hasMore = true; hasMore; ) {
-      const range = { key: btoa(from), range_end: btoa(to), limit: KEYS_PER_PAGE + 1 };
-      /** @type {{kvs?: KeyValue[], more?: boolean}} */
-      const { kvs = [], more = false } = await call("kv/range", { ...range, keys_only: true, serializable: true });
+      const request = { key: btoa(from), range_end: btoa(to), limit: KEYS_PER_PAGE + 1, keys_only: true };
+      const { kvs = [], more = false } = yield* retried(() => range(request));
       const keys = kvs.map(({ key }) => atob(key));
       yield* keys;
       [hasMore, from] = more ? [true, `${keys.at(-1)}\0`] : [false, to];
@@ -123,21 +146,30 @@ async function* keysWith(prefix, shardPrefixes) {
 
 /** Yields the versions of a key, back to its creation or to the last compaction. @param {string} key */
 async function* versionsOf(key) {
+  /** Returns null for a compacted revision. @param {bigint} revision */
+  const read = (revision) =>
+    range({ key: btoa(key), revision: String(revision) }).then(
+      ({ kvs }) => kvs?.[0],
+      (error) => (error instanceof CallError && error.code === OUT_OF_RANGE ? null : Promise.reject(error)),
+    );
   // Zero asks for the newest version.
-  for (let revision = 0n; ; ) {
-    /** @type {KeyValue | undefined} */
-    let found;
-    try {
-      found = (await call("kv/range", { key: btoa(key), revision: String(revision), serializable: true })).kvs?.[0];
-    } catch (error) {
-      if (!(error instanceof CallError && error.code === OUT_OF_RANGE)) throw error;
-      yield empty("Older versions were compacted");
+  let found = yield* retried(() => read(0n));
+  if (!found) {
+    const deleted = yield* retried(() => lastDeletion(key));
+    if (!deleted) {
+      yield empty("This key does not exist. No deletion since the last compaction was found");
+      return;
     }
-    if (!found) return;
+    yield html("article", {}, badge("warning", `Deleted at revision ${count(deleted)}`));
+    found = yield* retried(() => read(BigInt(deleted) - 1n));
+  }
+  while (found) {
     yield version(found);
     if (found.version === "1") return;
-    revision = BigInt(found.mod_revision) - 1n;
+    const before = BigInt(found.mod_revision) - 1n;
+    found = yield* retried(() => read(before));
   }
+  if (found === null) yield empty("Older versions were compacted");
 }
 
 /** @param {KeyValue} found */

@@ -10,6 +10,8 @@ import { usageView } from "./usage.js";
 
 const POLL_INTERVAL_MS = 500;
 const HISTORY_INTERVAL_MS = 15_000;
+/** Heartbeats without a response after which a follower is silent, unless the election timeout is longer. */
+const SILENT_HEARTBEATS = 3;
 
 /** @type {Map<string, (parameters: URLSearchParams, state: State) => View>} */
 const VIEWS = new Map([
@@ -30,6 +32,24 @@ let view;
 let samples = [];
 /** Time from which a poll asks for the history, by performance.now. */
 let historyDue = 0;
+/** For each member, its count of round trips in a term, and the time of the last change. @type {Map<string, {mark: string, since: number}>} */
+const heard = new Map();
+
+/** A frozen follower keeps its connection. The leader notices that its count of round trips stands still. @param {State} state */
+function markSilent(state) {
+  // A short adaptive timeout would flag each stall of a follower.
+  const limit = Math.max(state.election_ms, state.adapted_election_ms, SILENT_HEARTBEATS * state.heartbeat_ms);
+  for (const member of state.members.filter(({ id }) => id !== state.id)) {
+    const mark = `${state.leader} ${state.term} ${state.delays.links.find(({ id }) => id === member.id)?.samples}`;
+    const before = heard.get(member.id);
+    const since = before?.mark === mark ? before.since : state.time_ms;
+    heard.set(member.id, { mark, since });
+    member.is_silent = state.leader === state.id && member.is_connected && state.time_ms - since > limit;
+    if (!member.is_silent) continue;
+    const advice = "Check whether it is paused or overloaded, and the network. Stop no other member until it responds.";
+    state.warnings.push({ fact: `it gets no response from member ${member.name}`, advice });
+  }
+}
 
 function openView() {
   if (!state) return;
@@ -44,6 +64,7 @@ function openView() {
 /** @param {State} fresh */
 function showState(fresh) {
   state = { ...fresh, history: fresh.history ?? state?.history ?? null };
+  markSilent(state);
   const recorded = fresh.history?.samples ?? [];
   // Only this page has the samples from before a restart of the member.
   samples = samples.filter(({ time_ms }) => time_ms < (recorded[0]?.time_ms ?? Infinity)).concat(recorded);
@@ -62,6 +83,8 @@ function showState(fresh) {
 
 /** Removes all data from the page. */
 function showLogin() {
+  const reason = "It has expired, or a user or a role has changed. Log in again.";
+  if (state) show(find("#login-error"), notice("warning", "Your login has ended", reason));
   [state, view, samples, historyDue] = [undefined, undefined, [], 0];
   document.title = "Kontiki";
   find("main").replaceChildren();
@@ -103,6 +126,7 @@ login.addEventListener("submit", async (event) => {
   const fields = new FormData(login);
   // A second login at the same time would start a second loop of polls.
   login.inert = true;
+  show(find("#login-error"), html("p", { class: "note", role: "status" }, "Logging in… That needs a leader."));
   try {
     await logIn(String(fields.get("user")), String(fields.get("password")));
     login.reset();

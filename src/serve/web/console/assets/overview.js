@@ -22,14 +22,13 @@ const COLOUR_COUNT = 6;
 export function overviewView() {
   const parts = { findings: html("div", "stack"), tiles: html("div", "tiles"), members: html("div") };
   const chartGrid = html("div", "charts");
-  const isSilent = silenceDetector();
   return {
     element: html("div", "stack", parts.findings, parts.tiles, parts.members, chartGrid),
     update(state, samples) {
       const problems = state.problems.map((problem) => finding("problem", problem));
       show(parts.findings, ...problems, ...state.warnings.map((warning) => finding("warning", warning)));
       show(parts.tiles, ...tiles(state));
-      show(parts.members, members(state, isSilent));
+      show(parts.members, members(state));
       show(chartGrid, ...charts(state, samples), ...stallCards(state));
     },
   };
@@ -43,8 +42,12 @@ function finding(kind, { fact, advice }) {
   return notice(kind, title.charAt(0).toUpperCase() + title.slice(1), ...parts);
 }
 
+/** Returns the words for a figure that each shard has for itself. @param {State} state */
+const ofRoot = (state) => (state.shard_prefixes.length > 0 ? " of shard 0" : "");
+
 /** @param {State} state */
 function tiles(state) {
+  const hasShards = state.shard_prefixes.length > 0;
   /** @param {string} title @param {string} value @param {string} note @param {Node} [extra] */
   const tile = (title, value, note, extra) =>
     html(
@@ -61,8 +64,16 @@ function tiles(state) {
       ? tile(title, size(used), `of ${size(limit)} ${name}`, bar(used / limit))
       : tile(title, size(used), `no ${name}`);
   return [
-    tile("Leader", state.leader ? memberName(state, state.leader) : "None", `term ${count(state.term)}`),
-    tile("Keys", count(state.keys), `revision ${count(state.revision)}`),
+    tile(
+      "Leader",
+      state.leader ? memberName(state, state.leader) : "None",
+      `term ${count(state.term)}${ofRoot(state)}`,
+    ),
+    tile(
+      "Keys",
+      count(state.keys),
+      `${hasShards ? "in all shards; " : ""}revision ${count(state.revision)}${ofRoot(state)}`,
+    ),
     gauge("Data", state.size_bytes, state.quota_bytes, "quota"),
     gauge("Memory", state.memory_bytes, state.memory_budget_bytes, "budget"),
     tile("Connections", count(state.connections), `${count(state.watches)} watches`),
@@ -70,21 +81,8 @@ function tiles(state) {
   ];
 }
 
-/** A frozen follower keeps its connection. The leader notices that its count of round trips stands still. */
-function silenceDetector() {
-  /** @type {Map<string, {mark: string, since: number}>} */
-  const seen = new Map();
-  return (/** @type {State} */ state, /** @type {string} */ id) => {
-    const mark = `${state.leader} ${state.term} ${state.delays.links.find((link) => link.id === id)?.samples}`;
-    const before = seen.get(id);
-    const since = before?.mark === mark ? before.since : state.time_ms;
-    seen.set(id, { mark, since });
-    return state.leader === state.id && state.time_ms - since > state.election_ms;
-  };
-}
-
-/** @param {State} state @param {(state: State, id: string) => boolean} isSilent */
-function members(state, isSilent) {
+/** @param {State} state */
+function members(state) {
   const row = (/** @type {Member} */ member) => {
     const [isOwn, isLeader] = [member.id === state.id, member.id === state.leader];
     const name = isOwn ? html("b", {}, member.name) : html("a", { href: consoleUrl(member) }, member.name);
@@ -92,7 +90,7 @@ function members(state, isSilent) {
     if (isLeader) role = badge("accent", "Leader");
     else if (!member.is_connected && !member.is_learner) role = badge("plain", "Voter");
     let health = member.is_connected ? badge("good", "Connected") : badge("problem", "Unreachable");
-    if (member.is_connected && isSilent(state, member.id)) health = badge("warning", "Silent");
+    if (member.is_silent) health = badge("warning", "Silent");
     if (isOwn) health = state.problems.length > 0 ? badge("problem", "Not ready") : badge("good", "Ready");
     return [
       html("span", "name", member.name ? name : "not started", isOwn && html("span", "note wide", " this member")),
@@ -104,8 +102,15 @@ function members(state, isSilent) {
     ];
   };
   const sorted = [...state.members].sort(byName);
-  const note = state.leader === state.id ? "Lag is in log entries" : "Only the leader's console shows lag";
-  return card("Members", note, table(["Name", "Role", "Health", "#Lag", "ID", "Client URLs"], sorted.map(row)));
+  const note =
+    state.leader === state.id
+      ? `Lag is in log entries${ofRoot(state)}`
+      : `Only the leader${ofRoot(state)} knows the lag`;
+  return card(
+    "Members",
+    note,
+    table(["Name", `Role${ofRoot(state).replace("of", "in")}`, "Health", "#Lag", "ID", "Client URLs"], sorted.map(row)),
+  );
 }
 
 /** @param {State} state @param {Sample[]} samples */

@@ -39,8 +39,9 @@ export function size(bytes = 0) {
 
 /** Returns bytes as text, with \xNN for those that cannot be shown. @param {string} bytes @param {string} kept */
 function escaped(bytes, kept) {
-  return bytes.replace(CHARACTER, (part) => {
-    if (kept.includes(part)) return part;
+  return bytes.replace(CHARACTER, (part, at) => {
+    // The text \x00 must not look like the byte.
+    if (kept.includes(part) && !/^\\x[0-9a-f]{2}/i.test(bytes.slice(at, at + 4))) return part;
     const numbers = Uint8Array.from(part, (byte) => byte.charCodeAt(0));
     const text = decoder.decode(numbers);
     if (text !== "\\" && !HIDDEN.test(text)) return text;
