@@ -73,6 +73,7 @@ type host struct {
 	systemd                        *exec.Cmd
 	// cutFrom has the hosts that get none of its packets, also after a reboot.
 	cutFrom []*host
+	rack    string
 	layout
 }
 

@@ -34,6 +34,9 @@ func (h *host) layoutKeys() (keys string) {
 	if h.hasPeerNetwork {
 		keys += ", peer-address: " + h.peerAddress()
 	}
+	if h.rack != "" {
+		keys += ", rack: " + h.rack
+	}
 	if h.clientPort != 0 {
 		keys += fmt.Sprintf(", client-port: %d, peer-port: %d", h.clientPort, h.clientPort+1)
 	}

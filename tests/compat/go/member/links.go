@@ -139,6 +139,25 @@ func (l *Links) Impair(from, to int, impairment Impairment) (heal func()) {
 	}
 }
 
+// Cable creates two Ethernet devices, and passes the frames of each to the other with a fault in both directions.
+func Cable(t testing.TB, ends [2]string, impairment Impairment) {
+	const headerSize = 14
+	devices := [2]*os.File{openTunnel(ends[0], syscall.IFF_TAP), openTunnel(ends[1], syscall.IFF_TAP)}
+	for end, device := range devices {
+		d := &direction{receiver: devices[1-end], delayed: make(chan delayedPacket, packetsDelayedMax)}
+		d.impairments = []*activeImpairment{{Impairment: impairment, newConnections: map[uint32]bool{}}}
+		t.Cleanup(func() { _ = device.Close() })
+		go d.deliverDelayed()
+		go func() {
+			defer close(d.delayed)
+			frame := make([]byte, headerSize+packetSizeMax)
+			for size, err := device.Read(frame); err == nil; size, err = device.Read(frame) {
+				d.send(frame[:size])
+			}
+		}()
+	}
+}
+
 // Addresses returns a host's IP addresses: for the other hosts, and for this process.
 func (l *Links) Addresses(number int) (peerIP, clientIP string) {
 	return l.hosts[number].peerIP, l.hosts[number].clientIP
@@ -270,7 +289,7 @@ func newHost(t testing.TB, number int) *host {
 	serial := hostCount.Add(1) % hostsMax
 	subnetIP := func(offset int64) string { return fmt.Sprintf("198.18.%d.%d", serial/64, serial%64*4+offset) }
 	tunnel, veth := fmt.Sprint("peers", serial), fmt.Sprint("clients", serial)
-	h := &host{peerIP: fmt.Sprint("192.0.2.", number+1), clientIP: subnetIP(2), pid: keeper.Process.Pid, tunnel: openTunnel(tunnel)}
+	h := &host{peerIP: fmt.Sprint("192.0.2.", number+1), clientIP: subnetIP(2), pid: keeper.Process.Pid, tunnel: openTunnel(tunnel, syscall.IFF_TUN)}
 	t.Cleanup(func() {
 		_ = h.tunnel.Close()
 		_ = keeper.Process.Kill()
@@ -300,8 +319,8 @@ func (h *host) launcher() []string {
 	return []string{"nsenter", "--target", fmt.Sprint(h.pid), "--net", "--"}
 }
 
-// openTunnel creates a TUN device, which exists until the file is closed.
-func openTunnel(name string) *os.File {
+// openTunnel creates a TUN or TAP device, which exists until the file is closed.
+func openTunnel(name string, kind uint16) *os.File {
 	const path = "/dev/net/tun"
 	fd := Must(syscall.Open(path, syscall.O_RDWR|syscall.O_CLOEXEC|syscall.O_NONBLOCK, 0))
 	// The layout of struct ifreq.
@@ -309,7 +328,7 @@ func openTunnel(name string) *os.File {
 		name  [syscall.IFNAMSIZ]byte
 		flags uint16
 		_     [22]byte
-	}{flags: syscall.IFF_TUN | syscall.IFF_NO_PI}
+	}{flags: kind | syscall.IFF_NO_PI}
 	copy(request.name[:], name)
 	if _, _, errno := syscall.Syscall(syscall.SYS_IOCTL, uintptr(fd), syscall.TUNSETIFF, uintptr(unsafe.Pointer(&request))); errno != 0 {
 		panic(fmt.Errorf("creating the TUN device %s: %w", name, errno))
