@@ -135,7 +135,8 @@ fn held_by_a_snapshot() {
     assert_eq!(forms(&mut rig.keyspace), "aaaa");
 }
 
-/// Goal: the checkpoint of a member with more memory is loaded within the budget, unless its format has no packed values.
+/// Goal: the checkpoint of a member with more memory is loaded within the budget. If its format has no packed values, it
+/// fills the budget.
 #[test]
 fn load_within_a_budget() {
     let mut trio = Trio::new();
@@ -168,7 +169,10 @@ fn load_within_a_budget() {
                 stored_bytes < budget_bytes * 6 / 10,
                 "{stored_bytes} of {budget_bytes}"
             ),
-            false => assert_eq!(stored_bytes, keyspace.size_bytes()),
+            false => assert!(
+                (7..9).contains(&(10 * stored_bytes / budget_bytes)),
+                "{stored_bytes} of {budget_bytes}"
+            ),
         }
         let dice = &mut fastrand::Rng::with_seed(1);
         assert_same(&mut Rig { keyspace, slice }, &mut trio.whole, dice);
