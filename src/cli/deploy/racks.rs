@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::inventory::Inventory;
 
 /// Returns a warning if some rack leaves no majority outside it. A host without a rack counts as a rack of its own.
+/// Below three members, no choice of racks helps.
 pub(super) fn risk(inventory: &Inventory) -> Option<String> {
     let mut racks = BTreeMap::<_, (&str, Vec<&str>)>::new();
     for host in inventory.members() {
@@ -20,7 +21,7 @@ pub(super) fn risk(inventory: &Inventory) -> Option<String> {
     let critical = racks.values().filter(|(_, names)| 2 * names.len() >= count);
     let critical =
         Vec::from_iter(critical.map(|(rack, names)| format!("rack {rack} ({})", names.join(", "))));
-    (!critical.is_empty()).then(|| {
+    (count >= 3 && !critical.is_empty()).then(|| {
         format!(
             "the loss of {} would stop the cluster; put fewer than half of the members into each rack",
             critical.join(" or ")
@@ -63,6 +64,8 @@ mod tests {
         };
         let [one, two, three] = ["rack: 1", "rack: 2", "rack: 3"];
         check(&["", "", ""], "");
+        check(&[one], "");
+        check(&[one, two], "");
         check(&[one, two, three], "");
         check(&[one, "", ""], "");
         check(&[one, one, two, two, three], "");
