@@ -89,7 +89,10 @@ func TestBenchmark(t *testing.T) {
 	out, err := s.benchmark("--yes", "--rate-max", "100", "--load-disks", "--fail-leader").CombinedOutput()
 	t.Logf("%s", out)
 	member.Must(0, err)
-	contains(t, string(out), "from app0 and app1", "times this hardware's floor", " loss of ", "Timeouts: ")
+	contains(t, string(out), "from app0 and app1", "times this hardware's floor", "Timeouts: ")
+	// On a busy machine, equal hosts may differ enough for the warning.
+	timeAfter(t, strings.Join(strings.Fields(string(out)), " "),
+		`After the (?:worst loss of one member, a put takes|loss of m\d, a put may take) about`)
 	contains(t, run(t, "cat", s.directory+"/kontiki-benchmark/summary.txt"),
 		"Where the time goes", "Preflight of m2", "sync latency", "Failover", "app1  m2", "m0    m1")
 	leavesNothing()

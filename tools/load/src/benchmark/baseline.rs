@@ -1,18 +1,17 @@
 //! Comparison of a benchmark with a saved one: the results, and each disk, link, build or setting that differs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
 use super::Benchmark;
-use super::report::sync_ns;
 use super::verdict::exceeds;
 use crate::experiment::{Found as _, Outcome};
 use crate::flags::Failure;
 use crate::report::number::time;
 use crate::report::runs::Settings;
-use crate::report::{Block, Table, Unit};
+use crate::report::{Block, Table};
 use crate::result::{parse, read_whole};
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -47,9 +46,6 @@ impl Baseline {
         };
         let quantile =
             |share| both.map(|it| Some(time(it.found.runs.first()?.latency().quantile_ns(share))));
-        let rate = |it: &Benchmark| {
-            Some(Unit::PerSecond.format(it.runs.last()?.knee()[0]?.achieved_per_second))
-        };
         let mut rows = vec![
             row("p50 at the first rate", quantile(0.5)),
             row("p99 at the first rate", quantile(0.99)),
@@ -57,18 +53,8 @@ impl Baseline {
                 "p50 after the worst loss",
                 both.map(|it| it.found.after_loss_ns().map(time)),
             ),
-            row("highest rate", both.map(|it| rate(&it.found))),
+            row("highest rate", both.map(|it| it.found.shown_rate())),
         ];
-        let [old, new] = both.map(|it| it.found.hardware());
-        for (name, (old, new)) in new
-            .iter()
-            .filter_map(|(name, ns)| Some((name, (*old.get(name)?, *ns))))
-        {
-            rows.extend(
-                (exceeds(old, new) || exceeds(new, old))
-                    .then(|| row(name, [old, new].map(|ns| Some(time(ns))))),
-            );
-        }
         // A setting that one side does not tell is no difference.
         let [old, new] = both.map(facts);
         let changed = new.into_iter().filter_map(|(name, new)| {
@@ -81,6 +67,14 @@ impl Baseline {
             ))
         });
         rows.extend(changed);
+        let [old, new] = both.map(|it| it.found.hardware());
+        for name in BTreeSet::from_iter(old.keys().chain(new.keys())) {
+            let times = [&old, &new].map(|it| it.get(name).copied());
+            if !matches!(times, [Some(old), Some(new)] if !exceeds(old, new) && !exceeds(new, old))
+            {
+                rows.push(row(name, times.map(|ns| ns.map(time))));
+            }
+        }
         Baseline {
             name: format!("{name} {}", saved.origin.started).trim().to_owned(),
             rows,
@@ -119,26 +113,27 @@ fn facts(outcome: &Outcome<Benchmark>) -> BTreeMap<String, String> {
 }
 
 impl Benchmark {
-    /// Returns whether a saved benchmark has the same first rate without errors, and for `is_rate` the same whole search.
+    /// Returns whether `saved` may be the reference of a factor. Its first rate must be complete, without errors, and of
+    /// the same load. If `is_rate`, the same applies to its search.
     pub(crate) fn is_comparable(&self, saved: &Benchmark, is_rate: bool) -> bool {
-        let search = |it: &Benchmark| {
-            it.runs
-                .last()
-                .map(|run| (run.p99_max_ns, run.workload.stated_rate))
+        let [Some(own), Some(old)] = [self, saved].map(|it| it.runs.last()) else {
+            return false;
         };
-        let is_same = self.runs[0].load() == saved.runs[0].load() && saved.runs[0].errors() == 0;
-        is_same
-            && (!is_rate
-                || search(self) == search(saved)
-                    && saved.runs.iter().all(|run| run.partial.is_none()))
+        // The summary of a workload file begins with its checksum.
+        let [search, old_search] =
+            [own, old].map(|run| (run.p99_max_ns, run.load().split(", ").next()));
+        // A search that ended at a limit cannot tell how much a cluster has lost.
+        let hides_loss = saved.limit.is_some() && own.knee()[1].is_some();
+        self.runs[0].load() == saved.runs[0].load()
+            && saved.runs[0].is_clean()
+            && (!is_rate || search == old_search && old.is_clean() && !hides_loss)
     }
 
     /// Returns the time of each disk and link, by name.
     fn hardware(&self) -> BTreeMap<String, u64> {
-        let syncs = self.runs[0]
-            .members
-            .iter()
-            .filter_map(|it| Some((format!("sync at {}", it.name), sync_ns(it)?)));
+        let syncs = self
+            .syncs()
+            .map(|(name, ns)| (format!("sync at {name}"), ns));
         let links = self.links.iter().map(|it| {
             (
                 format!("round trip from {} to {}", it.from, it.to),

@@ -10,7 +10,7 @@ mod model;
 mod report;
 mod site;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod verdict;
 
 use std::path::PathBuf;
@@ -61,7 +61,7 @@ pub struct Spec {
     /// Workload file, or kubernetes. After one rate of puts, searches for the highest multiple of it that holds. The rates
     /// then count its operations, and begin at the file's.
     #[arg(long, value_name = "FILE")]
-    workload: Option<PathBuf>,
+    pub(crate) workload: Option<PathBuf>,
     /// First rate of puts per second. It doubles until one does not hold [default: 500, or a lower --rate-max].
     #[arg(long)]
     rate: Option<f64>,

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Baseline;
 use super::model::{Model, Path};
-use super::verdict::{Verdict, exceeds};
+use super::verdict::{Verdict, exceeds, slow_disks};
 use crate::experiment::{Found, Outcome};
 use crate::failover::Failovers;
 use crate::report::chart::{Bar, BarChart};
@@ -101,17 +101,20 @@ impl Found for Benchmark {
         if last.steps.is_empty() {
             return text;
         }
-        if !last.steps.iter().any(|step| step.held) {
-            return format!("{text}. No rate has kept p99 below {bound}");
+        match self.shown_rate() {
+            Some(rate) => format!("{text}. The highest rate with p99 below {bound} is {rate}"),
+            None => format!("{text}. No rate has kept p99 below {bound}"),
         }
-        let rate = Unit::PerSecond.format(last.rate_per_second());
-        let is_open = self.limit.is_some() || last.partial.is_some();
-        let at_least = if is_open { "at least " } else { "" };
-        format!("{text}. The highest rate with p99 below {bound} is {at_least}{rate}")
     }
 
     fn opening(&self) -> Vec<Block> {
-        let unknown = || vec![Block::Text(NO_FLOOR.to_owned())];
+        let unknown = || {
+            [
+                slow_disks(self.syncs().collect()),
+                vec![Block::Text(NO_FLOOR.to_owned())],
+            ]
+            .concat()
+        };
         let mut blocks = self.verdict().map_or_else(unknown, |it| it.blocks());
         blocks.extend(self.rack_risk.clone().map(Block::Warning));
         blocks.extend(self.runs.last().and_then(runs::obstacles));
@@ -170,11 +173,12 @@ impl Found for Benchmark {
         if let Some(outcome) = &self.failover {
             // Percentiles of single trials would say nothing.
             let is_text = |block: &Block| !matches!(block, Block::Table(_) | Block::Chart(_));
+            let has_failed = outcome.failure().is_some();
             let trials = outcome
                 .report()
                 .sections
                 .into_iter()
-                .filter(|it| it.heading == "Trials");
+                .filter(|it| it.heading == "Trials" || has_failed && it.heading == "Checks");
             let texts = outcome.found.opening().into_iter().filter(is_text);
             report.push(
                 "Failover",
@@ -216,6 +220,23 @@ impl Benchmark {
         }
     }
 
+    /// Returns the operations per second of the highest rate that held.
+    pub(crate) fn highest_rate(&self) -> Option<f64> {
+        Some(self.runs.last()?.knee()[0]?.achieved_per_second)
+    }
+
+    pub(super) fn shown_rate(&self) -> Option<String> {
+        let is_open = self.limit.is_some() || self.runs.last()?.partial.is_some();
+        let at_least = if is_open { "at least " } else { "" };
+        Some(at_least.to_owned() + &Unit::PerSecond.format(self.highest_rate()?))
+    }
+
+    /// Returns the median sync at the first rate, for each member that records its syncs.
+    pub(super) fn syncs(&self) -> impl Iterator<Item = (&str, u64)> {
+        let members = self.runs.iter().take(1).flat_map(|run| &run.members);
+        members.filter_map(|it| Some((it.name.as_str(), sync_ns(it)?)))
+    }
+
     pub(crate) fn after_loss_ns(&self) -> Option<u64> {
         Some(self.verdict()?.after_loss()?.1)
     }
@@ -224,19 +245,15 @@ impl Benchmark {
     fn verdict(&self) -> Option<Verdict<'_>> {
         let run = self.runs.first().filter(|run| run.errors() == 0)?;
         let leader = run.leader()?;
-        let syncs = (run.members.iter()).map(|it| Some((it.name.as_str(), sync_ns(it)?)));
-        let model = Model::new(
-            syncs.collect::<Option<_>>()?,
-            &self.links,
-            run.rate_per_second(),
-        )?;
+        let model = Model::new(self.syncs().collect(), &self.links, run.rate_per_second())
+            .filter(|model| model.members.len() == run.members.len())?;
         let known = run
             .generators
             .iter()
             .filter(|it| model.clients.contains(&it.name.as_str()));
-        let slowest = known
-            .filter_map(|it| Some((it.leader_p50_ns?, it.name.as_str())))
-            .max();
+        let clients =
+            Vec::from_iter(known.filter_map(|it| Some((it.leader_p50_ns?, it.name.as_str()))));
+        let slowest = clients.iter().copied().max();
         let mut path = model.path(slowest.map(|it| it.1), &leader.name, None)?;
         if slowest.is_none() {
             // A result of 0.4.0 has one latency for all client hosts. Their mean may stand only for equal ones.
@@ -257,6 +274,7 @@ impl Benchmark {
             model,
             path,
             p50_ns: slowest.map(|it| it.0).or(leader.p50_ns())?,
+            clients,
             stages_us: leader.write_stages_us,
             lacks_cpu: reason.is_some_and(|it| matches!(it.cause, Cause::Cpu | Cause::Busy)),
         };
@@ -289,7 +307,7 @@ impl Benchmark {
 }
 
 /// Returns the median of a member's syncs. Their mean is no substitute: it may exceed the latency of a whole put.
-pub(super) fn sync_ns(member: &MemberResult) -> Option<u64> {
+fn sync_ns(member: &MemberResult) -> Option<u64> {
     Some(member.syncs.as_ref()?.summary().p50_ns)
 }
 

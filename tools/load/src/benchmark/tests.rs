@@ -2,10 +2,12 @@
 
 use fastrand::Rng;
 
-use super::Link;
 use super::model::Model;
 use super::verdict::Verdict;
+use super::{Baseline, Benchmark, Link};
+use crate::experiment::{Found as _, Outcome};
 use crate::report::Block;
+use crate::result::Latency;
 
 const MEMBERS: [&str; 5] = ["a", "b", "c", "d", "e"];
 const CLIENTS: [&str; 2] = ["x", "y"];
@@ -69,6 +71,7 @@ impl Hosts<'_> {
             path: model.path(None, "a", None).expect("a majority"),
             model,
             p50_ns: self.simulate(0, None, random),
+            clients: Vec::new(),
             stages_us: None,
             lacks_cpu: false,
         }
@@ -174,7 +177,7 @@ fn names_what_differs() {
     );
     check(
         &[200; 3],
-        &[3_000, 50, 50],
+        &[3_000, 50, 200],
         [50, 50],
         &[
             "Move the leader from a to b or c: a put then takes about",
@@ -239,10 +242,72 @@ fn advice_needs_evidence() {
             expected
         );
         assert_eq!(
+            format!("{:?}", verdict.blocks()).contains("No other leader"),
+            expected != "the leader's CPU"
+        );
+        assert_eq!(
             verdict.parts().iter().map(|it| it.1).sum::<u64>(),
             5_000_000
         );
     }
     assert!(with(300_000, None, false).checked().is_none());
     assert!(Model::new(vec![("a", 1), ("f", 1)], &links, 1.0).is_none());
+}
+
+/// Goal: the advice names only leaders that are clearly faster than the present one, the fastest first.
+#[test]
+fn names_only_better_leaders() {
+    for (distances, expected) in [
+        ([5_000, 4_000, 1_000], "c"),
+        ([9_000, 1_200, 1_000], "c or b"),
+    ] {
+        let hosts = Hosts {
+            syncs: &[200; 3],
+            distances: &distances,
+            clients: [50; 2],
+        };
+        assert_eq!(
+            advice(&hosts.verdict(&hosts.links(), &mut Rng::with_seed(0)))[0],
+            format!("Move the leader from a to {expected}: a put then takes about")
+        );
+    }
+}
+
+/// Goal: the delay of a near client host without free CPUs is not added to the link of a far one.
+#[test]
+fn predicts_for_each_client() {
+    let hosts = Hosts {
+        syncs: &[200; 3],
+        distances: &[50; 3],
+        clients: [50, 5_000],
+    };
+    let links = hosts.links();
+    let mut verdict = hosts.verdict(&links, &mut Rng::with_seed(0));
+    verdict.path = verdict
+        .model
+        .path(Some("x"), "a", None)
+        .expect("a majority");
+    (verdict.p50_ns, verdict.clients) = (6_000_000, vec![(6_000_000, "x"), (5_500_000, "y")]);
+    assert_eq!(verdict.after_loss().map(|it| it.1), Some(6_000_000));
+}
+
+/// Returns a saved benchmark of the equal members a, b and c, which `--rate-max` has ended.
+pub(crate) fn released() -> Outcome<Benchmark> {
+    serde_json::from_str(include_str!("../../tests/results/benchmark.json")).expect("a result")
+}
+
+/// Goal: without links, the report still names a slow disk. A comparison shows the missing links, and an open search.
+#[test]
+fn reports_without_links() {
+    let (mut now, mut syncs) = (released(), Latency::new());
+    now.found.links.clear();
+    let opening = |it: &Benchmark| format!("{:?}", it.opening());
+    assert!(!opening(&now.found).contains("differs"));
+    syncs.record_ns(20_000_000);
+    now.found.runs[0].members[2].syncs = Some(syncs.pack());
+    assert!(opening(&now.found).contains("c differs from its peers: its disk syncs in 20"));
+    let rows = format!("{:?}", Baseline::of(&now, &released()));
+    for part in [r#""round trip from a to b", "120 us", "-""#, "at least 996"] {
+        assert!(rows.contains(part), "{rows}");
+    }
 }

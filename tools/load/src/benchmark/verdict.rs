@@ -9,12 +9,15 @@ use crate::result::sum;
 
 /// Difference between equal hosts that idle CPUs and virtual machines may cause.
 const NOISE_NS: u64 = 300_000;
+const LEADER_CPU: &str = "the leader's CPU. Give the members fast CPUs of their own, and apply the remedies of preflight";
 
 pub(super) struct Verdict<'a> {
     pub(super) model: Model<'a>,
     /// Path of the client host with the highest latency at the leader.
     pub(super) path: Path<'a>,
     pub(super) p50_ns: u64,
+    /// Measured p50 and name of each client host, if the result has them.
+    pub(super) clients: Vec<(u64, &'a str)>,
     /// Stages of the leader's typical write.
     pub(super) stages_us: Option<[f64; 6]>,
     /// Set if the slowest puts have waited for CPUs. Late threads then look like a slow network.
@@ -36,10 +39,21 @@ impl<'a> Verdict<'a> {
         self.path.floor_ns().min(self.p50_ns)
     }
 
-    /// Returns the p50 to expect on another path. The time outside of disks and links stays.
+    /// Returns the highest p50 to expect on another path. Each client host keeps its own time outside of disks and links.
     pub(super) fn predicted_ns(&self, path: &Path<'_>) -> u64 {
-        let rest_ns = self.p50_ns.saturating_sub(self.path.typical_ns());
-        path.typical_ns().saturating_add(rest_ns)
+        let moved = |p50_ns: u64, [old, new]: [Path<'_>; 2]| {
+            new.typical_ns()
+                .saturating_add(p50_ns.saturating_sub(old.typical_ns()))
+        };
+        let both = [self.path, *path];
+        let each = self.clients.iter().map(|&(p50_ns, client)| {
+            let own = both.map(|path| Path {
+                client_ns: self.model.client_ns(client, path.leader),
+                ..path
+            });
+            moved(p50_ns, own)
+        });
+        each.max().unwrap_or(moved(self.p50_ns, both))
     }
 
     /// Returns the path and the p50 after the worst loss of one member; `None` if any loss stops the cluster.
@@ -54,44 +68,44 @@ impl<'a> Verdict<'a> {
         let paths = model
             .names()
             .filter_map(|name| model.path(None, name, None));
-        let times = Vec::from_iter(paths.map(|path| (path.leader, self.predicted_ns(&path))));
-        let (best, best_ns) = times
+        let mut times = Vec::from_iter(paths.map(|path| (self.predicted_ns(&path), path.leader)));
+        let own_ns = times
             .iter()
-            .copied()
-            .min_by_key(|it| it.1)
-            .expect("a leader is a member");
-        let good = Vec::from_iter(
-            times
-                .iter()
-                .filter(|it| !exceeds(it.1, best_ns))
-                .map(|it| it.0),
-        );
-        let is_misplaced = !good.contains(&leader);
-        let mut blocks = vec![match is_misplaced {
-            true => Block::Warning(format!(
+            .find(|it| it.1 == leader)
+            .expect("a leader is a member")
+            .0;
+        times.sort_unstable();
+        let best_ns = times[0].0;
+        times.retain(|(ns, _)| exceeds(own_ns, *ns) && !exceeds(*ns, best_ns));
+        let better = Vec::from_iter(times.iter().map(|it| it.1));
+        // The advice comes from the present leader's latency, so it does not apply after a move.
+        let advice = self.improvement().filter(|_| better.is_empty());
+        let mut blocks = Vec::new();
+        if !better.is_empty() {
+            blocks.push(Block::Warning(format!(
                 "Move the leader from {leader} to {}: a put then takes about {}. Give that member the highest leader-priority.",
-                good.join(" or "),
+                better.join(" or "),
                 time(best_ns)
-            )),
-            false => Block::Text(format!(
+            )));
+        } else if advice != Some(LEADER_CPU) {
+            // The model does not know the CPUs of other leaders.
+            blocks.push(Block::Text(format!(
                 "No other leader would be clearly faster than {leader}."
-            )),
-        }];
-        let next = if is_misplaced { best } else { leader };
+            )));
+        }
+        let next = better.first().copied().unwrap_or(leader);
         let distances = model.names().map(|name| (name, model.majority_ns(name)));
         let clients = model
             .clients
             .iter()
             .map(|name| (*name, model.client_ns(name, next)));
-        blocks.extend(differing("its disk syncs in", model.members.clone()));
+        blocks.extend(slow_disks(model.members.clone()));
         blocks.extend(differing("it reaches a majority in", distances.collect()));
         blocks.extend(differing(
             &format!("it reaches {next} in"),
             clients.collect(),
         ));
         blocks.push(self.worst_loss());
-        // Another leader has other parts.
-        let advice = self.improvement().filter(|_| !is_misplaced);
         blocks.extend(advice.map(|advice| Block::Text(format!("Improve first: {advice}."))));
         blocks
     }
@@ -193,10 +207,7 @@ impl<'a> Verdict<'a> {
                 path.client_ns + of_network(client_ns),
                 "the way between clients and members. Check its bandwidth, and that the client hosts have idle CPUs",
             ),
-            (
-                work_ns,
-                "the leader's CPU. Give the members fast CPUs of their own, and apply the remedies of preflight",
-            ),
+            (work_ns, LEADER_CPU),
         ];
         let is_dominant = |(ns, _): &(u64, _)| exceeds(*ns, self.p50_ns.saturating_sub(*ns));
         parts
@@ -204,6 +215,10 @@ impl<'a> Verdict<'a> {
             .find(is_dominant)
             .map(|(_, advice)| advice)
     }
+}
+
+pub(super) fn slow_disks(syncs: Vec<(&str, u64)>) -> Vec<Block> {
+    differing("its disk syncs in", syncs)
 }
 
 /// Returns a warning for each host whose time clearly exceeds the shortest one.

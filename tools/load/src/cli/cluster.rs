@@ -20,6 +20,9 @@ pub(super) fn benchmark(
         files,
         ..RunOutputs::default()
     };
+    if spec.workload.is_some() {
+        guard.check_for_workload()?;
+    }
     let saved = guard.baseline(false, &outputs)?;
     let saved = saved.map(|path| benchmark::read(&path)).transpose()?;
     let prepared = benchmark::Prepared::new(spec)?;

@@ -70,15 +70,13 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     let mut runs = Vec::new();
     for (path, own) in &files {
         let others = || files.iter().filter(|it| it.0 != *path).flat_map(|it| &it.1);
+        // Only their files tell apart two runs of one load and label.
+        let has_twin =
+            |run: &RunResult| others().any(|it| it.label == run.label && it.load() == run.load());
+        let is_ambiguous = !arguments.merge && own.iter().any(has_twin);
         for run in own {
-            // Only their files tell apart two runs of one load and label.
-            let has_twin = |run: &RunResult| {
-                others().any(|it| it.label == run.label && it.load() == run.load())
-            };
-            let is_ambiguous =
-                !arguments.merge && run.pairing.is_none() && own.iter().any(has_twin);
             let label = &mut runs.push_mut(run.clone()).label;
-            if is_ambiguous {
+            if is_ambiguous && run.pairing.is_none() {
                 *label = format!("{} {label}", path.display());
             }
         }

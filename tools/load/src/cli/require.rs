@@ -12,6 +12,8 @@ use crate::report::pairs::distinct;
 use crate::result::{COMPARISON_FAILED, OpResult, RunResult};
 use crate::workload::Kind;
 
+const NO_AFTER_LOSS: &str = "that figure needs a benchmark with a floor, of three members or more";
+
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Results")]
 pub(super) struct Guard {
@@ -47,7 +49,20 @@ impl Guard {
         Ok(Some(path))
     }
 
-    /// Returns the violations of a benchmark. `rate` is that of the highest rate that held, and the others of the first.
+    /// Fails for a bound of the first rate. A benchmark of a workload has only plain puts there.
+    pub(super) fn check_for_workload(&self) -> Result<(), Failure> {
+        let is_unfit =
+            |bound: &&Requirement| !matches!(bound.figure, Figure::Rate | Figure::AfterLoss);
+        match self.require.iter().find(is_unfit) {
+            Some(Requirement { text, .. }) => Err(format!(
+                "with --workload, --require takes only rate and after-loss, not {text}; limit the latency with --p99-max"
+            ).into()),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the violations of a benchmark. `rate` means the highest rate that held. All other figures are measured at
+    /// the first rate.
     pub(super) fn check_benchmark(
         &self,
         found: &Benchmark,
@@ -55,11 +70,33 @@ impl Guard {
     ) -> Vec<String> {
         let violations = |bound: &Requirement| {
             let is_rate = matches!(bound.figure, Figure::Rate);
-            let saved = saved.filter(|old| found.is_comparable(old, is_rate));
-            let [own, old] = [Some(found), saved]
-                .map(|it| it?.runs.get(usize::from(is_rate)).or(it?.runs.first()));
-            let losses = [Some(found), saved].map(|it| it?.after_loss_ns());
-            own.map_or(Vec::new(), |own| bound.violations(own, old, losses))
+            let both = [
+                Some(found),
+                saved.filter(|old| found.is_comparable(old, is_rate)),
+            ];
+            let (name, [own, old], missing) = match (bound.figure, bound.kind) {
+                (Figure::Rate, kind) if kind.is_none() || found.highest_rate().is_none() => (
+                    "the search",
+                    both.map(|it| it?.highest_rate()),
+                    "no rate held",
+                ),
+                (Figure::AfterLoss, None | Some(Kind::Put)) => (
+                    "put",
+                    both.map(|it| Some(it?.after_loss_ns()? as f64)),
+                    NO_AFTER_LOSS,
+                ),
+                _ => {
+                    let [own, old] = both.map(|it| {
+                        if is_rate {
+                            it?.runs.last()
+                        } else {
+                            it?.runs.first()
+                        }
+                    });
+                    return own.map_or(Vec::new(), |own| bound.violations(own, old));
+                }
+            };
+            Vec::from_iter(bound.violation(name, own.ok_or(missing), old))
         };
         self.require.iter().flat_map(violations).collect()
     }
@@ -109,7 +146,7 @@ pub(super) fn check(
             .iter()
             .filter(|bound| !bound.is_relative || run.pairing.is_none())
         {
-            let violations = bound.violations(run, old, [None; 2]).into_iter();
+            let violations = bound.violations(run, old).into_iter();
             unmet.extend(violations.map(|why| (index, why)));
         }
     }
@@ -135,9 +172,7 @@ pub(super) fn check(
             continue;
         };
         for bound in bounds.iter().filter(|bound| bound.is_relative) {
-            let violations = bound
-                .violations(&ours, theirs.as_ref(), [None; 2])
-                .into_iter();
+            let violations = bound.violations(&ours, theirs.as_ref()).into_iter();
             unmet.extend(violations.map(|why| {
                 (
                     0,
@@ -150,76 +185,77 @@ pub(super) fn check(
 }
 
 impl Figure {
-    /// Returns `None` for the latency of an operation that never succeeded.
-    fn of(
-        self,
-        run: &RunResult,
-        done: &OpResult,
-        after_loss_ns: Option<u64>,
-    ) -> Option<(f64, Unit)> {
-        Some(match self {
-            Figure::Count(of) => (of(done) as f64, Unit::Count),
-            Figure::Rate => (run.per_second(done.count()), Unit::PerSecond),
-            _ if done.count() == 0 => return None,
-            Figure::AfterLoss => (after_loss_ns? as f64, Unit::Nanoseconds),
-            Figure::Mean => (done.latency.summary().mean_ns as f64, Unit::Nanoseconds),
-            Figure::Quantile(share) => (done.latency.quantile_ns(share) as f64, Unit::Nanoseconds),
+    /// Returns the value, or the reason why it was not measured.
+    fn of(self, run: &RunResult, done: &OpResult) -> Result<f64, String> {
+        Ok(match self {
+            Figure::Count(of) => of(done) as f64,
+            Figure::Rate => run.per_second(done.count()),
+            Figure::AfterLoss => return Err(NO_AFTER_LOSS.to_owned()),
+            _ if done.count() == 0 => return Err(format!("no {} succeeded", done.name)),
+            Figure::Mean => done.latency.summary().mean_ns as f64,
+            Figure::Quantile(share) => done.latency.quantile_ns(share) as f64,
         })
     }
 }
 
 impl Requirement {
-    /// Describes each operation of the run that violates the bound. A figure that was not measured is a violation.
-    /// `losses` has the p50 after a loss, for the run and for its reference.
-    fn violations(
-        &self,
-        run: &RunResult,
-        reference: Option<&RunResult>,
-        losses: [Option<u64>; 2],
-    ) -> Vec<String> {
+    /// Describes each operation of the run that violates the bound.
+    fn violations(&self, run: &RunResult, reference: Option<&RunResult>) -> Vec<String> {
         let is_meant = |done: &&OpResult| {
             self.kind
                 .is_none_or(|kind| kind.name() == Kind::name_in(&done.name))
         };
         let meant: Vec<_> = run.operations.iter().filter(is_meant).collect();
-        let unmet = |why: &str| format!("{} is not met: {why}", self.text);
         if meant.is_empty() {
-            return vec![unmet("no such operation was measured")];
+            return Vec::from_iter(self.violation("", Err("no such operation was measured"), None));
         }
         let violation = |done: &OpResult| {
-            let Some((value, unit)) = self.figure.of(run, done, losses[0]) else {
-                return Some(match done.count() {
-                    0 => unmet(&format!("no {} succeeded", done.name)),
-                    _ => unmet(
-                        "that figure needs a benchmark with a floor, of three members or more",
-                    ),
-                });
-            };
             let other = reference.and_then(|other| {
                 let same = other
                     .operations
                     .iter()
                     .find(|each| each.name == done.name)?;
-                self.figure.of(other, same, losses[1])
+                self.figure.of(other, same).ok()
             });
-            let (bound, beside) = match (self.is_relative, other) {
-                (false, _) => (self.bound, String::new()),
-                (true, Some((other, _))) => (
-                    self.bound * other,
-                    format!(" against {}", unit.format(other)),
-                ),
-                (true, None) => {
-                    return Some(unmet(&format!(
-                        "{} has no reference: that needs a complete run of the same load, without errors",
-                        done.name
-                    )));
-                }
-            };
-            let order = value.total_cmp(&bound);
-            let is_met = order == self.wanted || (self.allows_equal && order.is_eq());
-            (!is_met).then(|| unmet(&format!("{} has {}{beside}", done.name, unit.format(value))))
+            self.violation(&done.name, self.figure.of(run, done), other)
         };
         meant.into_iter().filter_map(violation).collect()
+    }
+
+    /// Describes how a value violates the bound. A value that was not measured is a violation.
+    fn violation(
+        &self,
+        name: &str,
+        value: Result<f64, impl ToString>,
+        reference: Option<f64>,
+    ) -> Option<String> {
+        let unit = match self.figure {
+            Figure::Count(_) => Unit::Count,
+            Figure::Rate => Unit::PerSecond,
+            Figure::Quantile(_) | Figure::Mean | Figure::AfterLoss => Unit::Nanoseconds,
+        };
+        let is_met = |value: f64, bound: f64| {
+            let order = value.total_cmp(&bound);
+            order == self.wanted || (self.allows_equal && order.is_eq())
+        };
+        let why = match (value, self.is_relative, reference) {
+            (Err(why), ..) => why.to_string(),
+            (Ok(value), false, _) if !is_met(value, self.bound) => {
+                format!("{name} has {}", unit.format(value))
+            }
+            (Ok(value), true, Some(other)) if !is_met(value, self.bound * other) => {
+                format!(
+                    "{name} has {} against {}",
+                    unit.format(value),
+                    unit.format(other)
+                )
+            }
+            (Ok(_), true, None) => format!(
+                "{name} has no reference: that needs a complete run of the same load, without errors or an end at a limit"
+            ),
+            _ => return None,
+        };
+        Some(format!("{} is not met: {why}", self.text))
     }
 }
 
@@ -302,6 +338,74 @@ fn figure(name: &str) -> Option<Figure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::benchmark::tests::released;
+
+    fn guard(bound: &str) -> Guard {
+        Guard {
+            label: String::new(),
+            require: vec![bound.parse().expect("valid")],
+            baseline: None,
+        }
+    }
+
+    /// Returns the violations of a benchmark that held 500/s and 1000/s, against itself. `change` gets the new one first.
+    fn unmet(bound: &str, change: impl Fn(&mut Benchmark, &mut Benchmark)) -> String {
+        let (mut new, mut old) = (released().found, released().found);
+        change(&mut new, &mut old);
+        guard(bound).check_benchmark(&new, Some(&old)).concat()
+    }
+
+    /// Goal: a benchmark whose first rate ended early is the reference of no figure.
+    #[test]
+    fn failed_benchmark_is_no_reference() {
+        for bound in ["p50<1.5x", "after-loss<1.5x", "rate>=0.8x"] {
+            assert_eq!(unmet(bound, |_, _| {}), "");
+            let text = unmet(bound, |_, old| old.runs[0].end_early("no rate held"));
+            assert!(text.contains("has no reference"), "{bound}: {text}");
+        }
+    }
+
+    /// Goal: neither a search that a limit has ended, nor that of another workload, hides a lower rate.
+    #[test]
+    fn unfit_searches() {
+        let slower = |limit: Option<&str>| {
+            unmet("rate>=0.4x", |new, old| {
+                new.runs[1].steps[1].held = false;
+                old.limit = limit.map(str::to_owned);
+            })
+        };
+        assert_eq!(slower(None), "");
+        assert!(slower(Some("--rate-max")).contains("has no reference"));
+        let against = |summary: &str| {
+            unmet("rate>=0.8x", |new, old| {
+                new.runs[1].workload.summary = "workload 0a with 9 keys, 1000/s".into();
+                old.runs[1].workload.summary = summary.into();
+            })
+        };
+        assert_eq!(against("workload 0a with 9 keys, 900/s"), "");
+        assert!(against("workload 0b with 9 keys, 1000/s").contains("has no reference"));
+    }
+
+    /// Goal: `rate` counts all operations of a rate that held. With a workload, no bound is checked on plain puts instead.
+    #[test]
+    fn bounds_of_a_workload() {
+        let mixed = |bound| {
+            unmet(bound, |new, _| {
+                new.runs[1].operations.push(OpResult::new("get"))
+            })
+        };
+        assert_eq!(mixed("rate>900"), "");
+        assert!(mixed("rate>1100").contains("the search has 996"));
+        assert!(mixed("get:rate>900").contains("get has 0"));
+        for bound in ["rate>1", "put:rate>1"] {
+            assert!(unmet(bound, |new, _| new.runs[1].steps.clear()).ends_with("no rate held"));
+        }
+        let is_taken = |bound| guard(bound).check_for_workload().is_ok();
+        assert_eq!(
+            ["rate>1", "after-loss<1s", "p99<1s", "errors<1"].map(is_taken),
+            [true, true, false, false]
+        );
+    }
 
     /// Goal: a factor is never met by comparison with another load, a partial run, or unwanted errors.
     #[test]
@@ -343,7 +447,7 @@ mod tests {
         run.operations[1].add_error("Unavailable", "");
         let violations = |text: &str| {
             text.parse::<Requirement>()
-                .map(|bound| bound.violations(&run, Some(&run), [None; 2]).len())
+                .map(|bound| bound.violations(&run, Some(&run)).len())
         };
         for met in [
             "put:p50<51ms",

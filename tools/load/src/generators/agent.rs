@@ -103,7 +103,7 @@ fn tell(notice: &Notice) {
 /// Only the kernels take part in a connection's first round trip. A refusal takes the same time, unless a firewall
 /// sends it: the kernel limits such errors, so most probes get none at first. That is an error.
 fn round_trip(address: SocketAddr) -> io::Result<RoundTrip> {
-    let (mut times_ns, mut is_open) = (Vec::new(), true);
+    let (mut times_ns, mut is_open, mut lost_count) = (Vec::new(), true, 0);
     for _ in 0..PROBES {
         let began = Instant::now();
         let connected = TcpStream::connect_timeout(&address, PROBE_TIME_MAX);
@@ -115,8 +115,15 @@ fn round_trip(address: SocketAddr) -> io::Result<RoundTrip> {
             {
                 is_open = false
             }
-            // A link that loses packets still has a median.
-            Err(error) if error.kind() == ErrorKind::TimedOut && is_open && times_ns.len() > 1 => {}
+            // A link that loses packets still has a median, unless that is a timeout too.
+            Err(error)
+                if error.kind() == ErrorKind::TimedOut
+                    && is_open
+                    && times_ns.len() > 1
+                    && lost_count < PROBES / 2 =>
+            {
+                lost_count += 1
+            }
             connected => drop(connected?),
         }
         std::thread::sleep(PROBE_PAUSE);

@@ -47,6 +47,7 @@ impl RunResult {
         // Only the first generator compacts.
         let mut parameters = runs.first()?.workload.parameters.clone();
         parameters.insert(SUCCEEDED_ALL.to_owned(), succeeded.to_string());
+        let observed = runs[0].tail.clone().unwrap_or_default();
         runs.sort_by_cached_key(|run| run.latency().quantile_ns(0.99));
         let slowest = runs.pop()?;
         let mut all = slowest.clone();
@@ -54,6 +55,9 @@ impl RunResult {
             all.add(next, 0.0, all.duration.min(next.duration));
         }
         (all.tail, all.host, all.stages) = (slowest.tail, slowest.host, slowest.stages);
+        if let Some(tail) = &mut all.tail {
+            tail.copy_coincidences(&observed);
+        }
         all.notes = crate::report::pairs::distinct(all.notes);
         all.workload.parameters = parameters;
         Some(all)

@@ -75,6 +75,25 @@ impl Tail {
             .find(|it| it.cause != Cause::Unknown && total(it.cause) > 0.5)
     }
 
+    /// Gives each spike of unknown cause the events of a similar, simultaneous one at the generator that read the metrics.
+    pub(super) fn copy_coincidences(&mut self, observed: &Tail) {
+        let end = |spike: &Spike| spike.at_seconds + spike.latency_ns as f64 / 1e9;
+        for spike in self
+            .spikes
+            .iter_mut()
+            .filter(|it| it.reason.cause == Cause::Unknown)
+        {
+            let twin = observed.spikes.iter().find(|it| {
+                it.at_seconds < end(spike)
+                    && spike.at_seconds < end(it)
+                    && it.latency_ns >= spike.latency_ns / 2
+            });
+            if let Some(twin) = twin.filter(|_| spike.coincidences.is_empty()) {
+                spike.coincidences.clone_from(&twin.coincidences);
+            }
+        }
+    }
+
     /// Adds a run that begins `offset_seconds` later. The slowest percent of both runs together is unknown.
     pub(super) fn append(&mut self, next: Option<&Tail>, offset_seconds: f64) {
         self.slowest.clear();

@@ -176,7 +176,7 @@ fn obstacle(result: &RunResult, slowest: &OpResult, p99_max: Duration) -> String
     let bound = Unit::Nanoseconds.format_round(whole_ns(p99_max) as f64);
     match result.each_error().next() {
         _ if slowest.latency.quantile_ns(0.99) > whole_ns(p99_max) => {
-            format!("{} pass {bound} at p99", plural(&slowest.name))
+            format!("{} exceed {bound} at p99", plural(&slowest.name))
         }
         Some((name, code, _)) => format!("{} get errors ({code})", plural(name)),
         None => "the cluster falls behind".to_owned(),

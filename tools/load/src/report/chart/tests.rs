@@ -82,10 +82,11 @@ fn names_sizes_and_colours() {
         let page = page(&chart);
         let document = roxmltree::Document::parse(&page).expect("well-formed");
         let nodes = || document.descendants();
-        assert!(
-            page.contains("viewBox") || page.contains("width: 4.55%"),
-            "{page}"
-        );
+        let scaling = match chart {
+            Chart::Bars(_) => "width: 4.55%",
+            _ => "viewBox",
+        };
+        assert!(page.contains(scaling), "{page}");
         assert!(
             nodes().any(
                 |node| node.text().map(|it| it.trim_matches([' ', '\n', ':']))

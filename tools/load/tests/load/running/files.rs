@@ -116,7 +116,7 @@ fn multiples() {
     let search = "benchmark --workload w.yaml --yes --duration 1s";
     let text = exits(1, &mut cluster.load(&format!("{search} --p99-max 1us")));
     contains(&text, "The cluster does not hold this workload: ");
-    contains(&text, " pass 1 us at p99. A put to the leader takes");
+    contains(&text, " exceed 1 us at p99. A put to the leader takes");
     assert_eq!(exits(0, cluster.kontiki("ctl get --prefix").arg("")), "");
 }
 
