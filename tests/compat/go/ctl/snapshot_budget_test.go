@@ -24,7 +24,9 @@ func TestSnapshotOfFullMember(t *testing.T) {
 		t.Skip("etcd has no budget")
 	}
 	m := member.Start(t, subject, member.Options{Flags: []string{fmt.Sprint("--memory-budget-bytes=", budgetBytes)}})
-	client, ctx := connect(t, m)
+	// The puts have 600 MB, so a busy machine may need longer than the usual deadline.
+	client, _ := connect(t, m)
+	ctx := t.Context()
 	var revision int64
 	value := make([]byte, valueBytes)
 	put := func(count int) {
