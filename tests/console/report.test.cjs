@@ -48,7 +48,7 @@ test("the report of a benchmark", async (t) => {
     await page.reload();
     await page.setViewportSize({ width: 800, height: 800 });
     const focus = page.locator(":focus");
-    for (let top = 0; (await page.locator("details:not([open])").count()) > 0; ) {
+    for (let top = 0; (await page.locator("details:not([open])").count()) > 0;) {
       await page.keyboard.press("Tab");
       const now = await focus.evaluate((it) => ({
         top: it.getBoundingClientRect().top + scrollY,

@@ -134,7 +134,7 @@ async function* keysWith(prefix, shardPrefixes) {
   }
   const inner = [...new Set(borders)].filter((border) => border > from && (end === NO_END || border < end));
   for (const to of [...inner.sort(), end]) {
-    for (let hasMore = true; hasMore; ) {
+    for (let hasMore = true; hasMore;) {
       const request = { key: btoa(from), range_end: btoa(to), limit: KEYS_PER_PAGE + 1, keys_only: true };
       const { kvs = [], more = false } = yield* retried(() => range(request));
       const keys = kvs.map(({ key }) => atob(key));
