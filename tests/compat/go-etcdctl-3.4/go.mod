@@ -1,6 +1,6 @@
 module kontiki/tests/etcdctl34
 
-go 1.26.0
+go 1.27.0
 
 replace kontiki/tests/member => ../go/member
 

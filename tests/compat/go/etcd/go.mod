@@ -1,7 +1,7 @@
 // The newest etcd, etcdctl and etcdutl, built by tools/fetch-etcd. A module of its own keeps their dependencies out of the tests.
 module kontiki/etcd
 
-go 1.26.0
+go 1.27.0
 
 tool (
 	go.etcd.io/etcd/etcdctl/v3
