@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 
 use rustix::mm::{Advice, madvise};
 use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
-use tikv_jemalloc_ctl::{Access, AsName, arenas, raw};
+use tikv_jemalloc_ctl::{arenas, raw};
 use tikv_jemalloc_sys::extent_hooks_t;
 
 #[global_allocator]
@@ -73,13 +73,17 @@ pub(crate) fn install_hooks() {
 
 /// Creates the last arena, which serves the largest allocations. Only such an allocation creates it.
 fn create_oversize_arena() {
-    let threshold_bytes: usize = b"opt.oversize_threshold\0".name().read().unwrap_or(0);
+    // SAFETY: the option is a `size_t`.
+    let threshold_bytes: usize = unsafe { raw::read(b"opt.oversize_threshold\0") }.unwrap_or(0);
     std::hint::black_box(Vec::<u8>::with_capacity(threshold_bytes));
     // jemalloc has no background thread yet, so it has set this arena to purge at each free. That would block a core.
     let last = arenas::narenas::read().expect("a control of jemalloc") - 1;
     let name = format!("arena.{last}.dirty_decay_ms\0");
-    let delay: Result<isize, _> = b"opt.dirty_decay_ms\0".name().read();
-    let _ = delay.and_then(|delay| name.name().write(delay));
+    // SAFETY: both controls are an `ssize_t`.
+    let _ = unsafe {
+        raw::read::<isize>(b"opt.dirty_decay_ms\0")
+            .and_then(|delay| raw::write(name.as_bytes(), delay))
+    };
 }
 
 /// Maps memory that is writable at once. Under `vm.overcommit_memory=2`, jemalloc would map each part again at its first

@@ -14,7 +14,6 @@ use kontiki_engine::keyspace::relocate::Relocation;
 use kontiki_engine::keyspace::steps::Steps;
 use kontiki_runtime::io::heap;
 use rkyv::rancor::Error;
-use tikv_jemalloc_ctl::{Access as _, AsName as _};
 
 /// Sets the heap up as a member does. Tests that depend on the state of the whole heap hold the result.
 fn own_heap() -> LockResult<MutexGuard<'static, ()>> {
@@ -67,8 +66,8 @@ fn turnover_counts_allocated_and_freed_bytes() {
 #[test]
 fn new_threads_free_without_deadlock() {
     let _alone = own_heap();
-    let arena = b"thread.arena\0".name();
-    arena.write(0_u32).expect("the first arena");
+    heap::Arena::FIRST.enter();
+    assert_eq!(heap::Arena::current(), heap::Arena::FIRST);
     for buffer in [(); 16].map(|()| black_box(vec![1_u8; 1 << 20])) {
         let thread = std::thread::spawn(move || drop(buffer));
         thread.join().expect("it ends");

@@ -74,7 +74,7 @@ pub(super) fn run(deployment: &Deployment, format: WriteOut) -> Result<(), Error
             ),
     );
     if format == WriteOut::Json {
-        print_json(&json!({
+        let _ = print_json(&json!({
             "healthy": faults.is_empty(),
             "faults": faults,
             "warnings": warnings,
@@ -174,7 +174,7 @@ fn print_services(inventory: &Inventory, states: &[State], gateways: &[gateways:
 /// Prints a row for each host, and then the reason of each fault.
 pub(super) fn print_table(states: &[State]) {
     let titles = "host, address, version, package, role, index, health, certificates until, election timeout";
-    print(
+    let _ = print(
         &Table::new(titles, states.iter().map(Row::new).map(Row::cells))
             .with_names_first()
             .bare(),

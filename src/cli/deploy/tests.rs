@@ -299,7 +299,7 @@ fn continuous_backup_is_read() {
 #[test]
 fn inventory_in_other_spellings_is_read() {
     let text = "\u{feff}cluster: test\r\npackage: k.deb\r\nssh-options:\r\nbackup:\r\nhosts:\r\n\
-                - {name: no, address: 127.0.0.1, retired: no, settings: }\r\n\
+                - {name: no, address: 127.0.0.1, retired: no, peer-port: '2480', settings: }\r\n\
                 settings: {enable-v2: yes, console: FALSE, pre-vote: Off, quota-backend-bytes: 8e9, max-txn-ops: 1_000, cors: no}\r\n";
     let little = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
     let big = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
@@ -314,6 +314,7 @@ fn inventory_in_other_spellings_is_read() {
             "--quota-backend-bytes=8000000000",
             "--max-txn-ops=1000",
             "--cors=no",
+            "--listen-peer-urls=https://127.0.0.1:2480",
         ] {
             assert!(flags.contains(&flag.into()), "{flags:?}");
         }

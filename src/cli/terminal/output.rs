@@ -24,7 +24,7 @@ pub(crate) fn print_json(value: &impl serde::Serialize) -> ExitCode {
 /// Prints a line.
 macro_rules! say {
     ($($format:tt)*) => {{
-        $crate::terminal::output::print(&(format!($($format)*) + "\n"));
+        let _ = $crate::terminal::output::print(&(format!($($format)*) + "\n"));
     }};
 }
 pub(crate) use say;

@@ -20,32 +20,39 @@ macro_rules! id {
 id!(
     /// The cluster, as etcd computes it: the first eight bytes of a SHA-1 over the sorted member ids.
     /// Shown in hexadecimal, as etcdctl and etcd's log do.
-    ClusterId(u64), "{:x}"
+    ClusterId(u64),
+    "{:x}"
 );
 id!(
     /// One member of a cluster, as etcd computes it (SHA-1 over its sorted peer URLs and the token).
-    MemberId(u64), "{:x}"
+    MemberId(u64),
+    "{:x}"
 );
 id!(
     /// One Raft group with its log and keyspace. Shard 0 also holds the member list.
-    ShardId(u32), "{}"
+    ShardId(u32),
+    "{}"
 );
 id!(
     /// One executor of this process, counted from zero; not the number of a CPU.
-    CoreId(u32), "{}"
+    CoreId(u32),
+    "{}"
 );
 id!(
     /// The random identity of one data directory. An emptied directory has another one, and peers refuse it; a copy
     /// has the same one.
-    Incarnation(u128), "{:032x}"
+    Incarnation(u128),
+    "{:032x}"
 );
 id!(
     /// A Raft term (Raft paper, section 5.1). Zero before the first election.
-    Term(u64), "{}"
+    Term(u64),
+    "{}"
 );
 id!(
     /// The position of an entry in a shard's log, counted from one. Zero is before the first entry.
-    Index(u64), "{}"
+    Index(u64),
+    "{}"
 );
 
 impl ShardId {

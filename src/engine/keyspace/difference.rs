@@ -104,7 +104,7 @@ impl Keyspace {
         if effects.iter().map(text_bytes).sum::<usize>() > DIFFERENCE_ENTRY_BYTES_MAX {
             return 0;
         }
-        let (mut earlier, mut found) = (LazyEarlier::default(), SmallVec::<[_; 1]>::new());
+        let (mut earlier, mut found) = (LazyEarlier::default(), SmallVec::<_, 1>::new());
         let puts = effects.iter().enumerate();
         let puts = puts.filter_map(|(place, effect)| Some((place, candidate(effect)?)));
         for (place, (key, value, lease)) in puts.take(DIFFERENCE_ENTRY_PUTS_MAX) {

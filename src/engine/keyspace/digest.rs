@@ -75,8 +75,8 @@ impl Digest {
     fn chain(&mut self, words: [u64; 8]) {
         let mut bytes = [0; 72];
         bytes[..8].copy_from_slice(&self.0.to_le_bytes());
-        for (slot, word) in bytes[8..].chunks_exact_mut(8).zip(words) {
-            slot.copy_from_slice(&word.to_le_bytes());
+        for (slot, word) in bytes[8..].as_chunks_mut().0.iter_mut().zip(words) {
+            *slot = word.to_le_bytes();
         }
         self.0 = xxh3_64(&bytes);
     }

@@ -81,8 +81,11 @@ impl Chunk {
         let known = self.listed.last().unwrap_or(&self.first);
         let mut main = known.main;
         let mut start = None;
-        for word in known_at / 64..=at / 64 {
-            let mut bits = self.starts[word];
+        for (word, &(mut bits)) in self.starts[..=at / 64]
+            .iter()
+            .enumerate()
+            .skip(known_at / 64)
+        {
             if word == known_at / 64 {
                 bits &= u64::MAX << (known_at % 64) << 1;
             }

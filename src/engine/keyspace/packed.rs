@@ -167,7 +167,7 @@ impl Record {
     pub(super) fn bases<'b>(
         &self,
         newer: impl Iterator<Item = &'b Record>,
-    ) -> SmallVec<[&'b Record; CHAIN_LINKS_MAX]> {
+    ) -> SmallVec<&'b Record, CHAIN_LINKS_MAX> {
         let mut form = self.form();
         newer
             .take_while(|next| std::mem::replace(&mut form, next.form()) == Form::Difference)

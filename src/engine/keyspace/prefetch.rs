@@ -24,7 +24,7 @@ const VALUE_LINES_MAX: usize = 4;
 /// Earlier versions of each key that a batch loads. A longer list is a batch of its own.
 const OLDER_VERSIONS_MAX: usize = 4;
 
-type Batch<T> = SmallVec<[T; PREFETCH_KEYS_MAX]>;
+type Batch<T> = SmallVec<T, PREFETCH_KEYS_MAX>;
 
 impl Keyspace {
     /// Prefetches the first [`PREFETCH_KEYS_MAX`] keys for writes.
@@ -143,7 +143,9 @@ pub(super) fn prefetch_versions(leaf: &Leaf, at: usize) {
         for (key, versions) in leaf.entries(at..leaf.len().min(at + PREFETCH_KEYS_MAX)) {
             key.prefetch();
             versions.newest().prefetch();
-            lists.extend(versions.older());
+            if let Some(older) = versions.older() {
+                lists.push(older);
+            }
         }
         lists.iter().for_each(|older| older[0].prefetch_handle());
         for older in lists {

@@ -307,8 +307,8 @@ impl Record {
             }
             None => {
                 let numbers = [stamp.main, stamp.create, stamp.version, stamp.lease];
-                for (slot, word) in prefix.chunks_exact_mut(8).zip(numbers) {
-                    slot.copy_from_slice(&word.to_le_bytes());
+                for (slot, word) in prefix.as_chunks_mut().0.iter_mut().zip(numbers) {
+                    *slot = word.to_le_bytes();
                 }
                 prefix[4 * 8..].copy_from_slice(&stamp.sub.to_le_bytes());
                 Words {

@@ -13,7 +13,7 @@ use std::ops::ControlFlow;
 use std::vec::IntoIter;
 
 use bytes::Bytes;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use self::earlier::LazyEarlier;
 pub use self::usage::WriteLimit;
@@ -51,7 +51,7 @@ pub struct Plan {
 /// Instructions for the response to a planned request: its operations in order of execution.
 #[derive(Debug)]
 pub struct Script {
-    pub(super) steps: SmallVec<[Step; 1]>,
+    pub(super) steps: SmallVec<Step, 1>,
     /// The main revision it was planned against.
     pub(super) revision: i64,
     /// Keeps what a script without effects reads, until it has run.
@@ -206,7 +206,7 @@ impl Keyspace {
     #[inline]
     pub(super) fn plan_step(&self, effects: Vec<Effect>, step: Step) -> Plan {
         let script = Script {
-            steps: smallvec![step],
+            steps: SmallVec::from([step]),
             revision: self.head_revision(),
             pin: None,
         };
@@ -272,9 +272,9 @@ pub struct PlanJob {
     floor: i64,
     pin: Option<Pin>,
     effects: Vec<Effect>,
-    steps: SmallVec<[Step; 1]>,
+    steps: SmallVec<Step, 1>,
     /// Operations left to plan, the innermost last.
-    frames: SmallVec<[Frame; 1]>,
+    frames: SmallVec<Frame, 1>,
     probe: Option<Probe>,
     earlier: LazyEarlier,
     /// `--max-write-keys`. `None` if the plan has no limits.
@@ -373,7 +373,7 @@ impl PlanJob {
             pin: None,
             effects: Vec::new(),
             steps: SmallVec::new(),
-            frames: smallvec![frame],
+            frames: SmallVec::from([frame]),
             probe: None,
             earlier: LazyEarlier::default(),
             keys_max: None,

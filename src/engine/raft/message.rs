@@ -156,7 +156,7 @@ pub struct Append {
 /// Consecutive entries without their bytes. Terms never fall along a log, so they are stored as runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Entries {
-    pub runs: SmallVec<[TermRun; 2]>,
+    pub runs: SmallVec<TermRun, 2>,
     /// Encoded size of all entries together.
     pub size_bytes: u64,
 }

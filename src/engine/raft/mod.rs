@@ -573,7 +573,7 @@ impl Raft {
     }
 
     /// Returns the other members whose messages and votes matter.
-    fn others(&self) -> SmallVec<[MemberId; VOTERS_INLINE]> {
+    fn others(&self) -> SmallVec<MemberId, VOTERS_INLINE> {
         let own = self.id;
         self.membership()
             .members()

@@ -15,7 +15,7 @@ pub fn majority_size(voters: usize) -> usize {
 /// for times of responses.
 #[must_use]
 pub fn majority_value<T: Copy + Ord + Default>(values: impl Iterator<Item = T>) -> T {
-    let mut sorted: SmallVec<[T; VOTERS_INLINE]> = values.collect();
+    let mut sorted: SmallVec<T, VOTERS_INLINE> = values.collect();
     sorted.sort_unstable_by(|a, b| b.cmp(a));
     sorted
         .get(majority_size(sorted.len()) - 1)

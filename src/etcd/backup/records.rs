@@ -44,12 +44,12 @@ impl RecordKey {
 
     /// Returns the bytes of the key.
     #[must_use]
-    pub fn to_bytes(self) -> SmallVec<[u8; REVISION_BYTES + 1]> {
+    pub fn to_bytes(self) -> SmallVec<u8, { REVISION_BYTES + 1 }> {
         let Revision { main, sub } = self.revision;
         let mut bytes = SmallVec::new();
-        bytes.extend_from_slice(&main.to_be_bytes());
+        bytes.extend(&main.to_be_bytes());
         bytes.push(b'_');
-        bytes.extend_from_slice(&u64::from(sub).to_be_bytes());
+        bytes.extend(&u64::from(sub).to_be_bytes());
         if self.is_tombstone {
             bytes.push(TOMBSTONE);
         }

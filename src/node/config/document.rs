@@ -77,6 +77,8 @@ pub fn read_yaml<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     let options = serde_saphyr::options! {
         budget: serde_saphyr::budget! { max_depth: DEPTH_MAX },
         with_snippet: false,
+        // Templates often quote numbers.
+        coerce_quoted_scalars: true,
     };
     serde_saphyr::from_str_with_options(&text, options).map_err(|error| described(&error, &text))
 }

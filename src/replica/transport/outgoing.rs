@@ -110,7 +110,7 @@ impl Unsent {
 
     /// Returns the first bytes, in pieces for one system call.
     #[must_use]
-    pub fn slices(&self) -> SmallVec<[IoSlice<'_>; 16]> {
+    pub fn slices(&self) -> SmallVec<IoSlice<'_>, 16> {
         self.parts
             .iter()
             .take(GATHERED_MAX)

@@ -16,9 +16,13 @@ use kontiki_client::clock::Clock;
 use kontiki_engine::base::Instant;
 use kontiki_engine::base::limits::{KIB, MIB, PAGE_SIZE_BYTES, STAGING_CHUNK_BYTES};
 use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
-use tikv_jemalloc_ctl::{Access, AsName, stats, thread};
+use tikv_jemalloc_ctl::{Access, stats};
 
 use super::background::spawn_background;
+pub use super::heap_controls::thread_turnover_bytes;
+use super::heap_controls::{
+    DEFAULT_DECAY_MS, DIRTY_PAGES, PAGE_BYTES, THREAD_ARENA, THREAD_HAS_CACHE, set_decay_ms,
+};
 
 /// Largest huge page that the limits below and the slack of the memory budget have room for.
 const HUGE_PAGE_BYTES_MAX: u64 = 2 * MIB;
@@ -99,9 +103,7 @@ pub fn hole_bytes() -> u64 {
 
 /// Returns the free pages that are resident, at the last measurement.
 pub fn free_page_bytes() -> u64 {
-    // This number stands for all arenas.
-    let count: usize = b"stats.arenas.4096.pdirty\0".name().read().unwrap_or(0);
-    (count * page_bytes()) as u64
+    (DIRTY_PAGES.read().unwrap_or(0) * page_bytes()) as u64
 }
 
 /// Returns the size from which an allocation is not part of a slab.
@@ -112,7 +114,7 @@ pub fn large_bytes() -> usize {
 
 /// Returns the allocator's page size, which may exceed the kernel's.
 fn page_bytes() -> usize {
-    b"arenas.page\0".name().read().unwrap_or(0)
+    PAGE_BYTES.read().unwrap_or(0)
 }
 
 /// Returns the anonymous resident memory beyond what the allocator has counted at the last measurement.
@@ -121,16 +123,6 @@ fn unknown_bytes() -> Option<u64> {
     let field = |index| statm.split(' ').nth(index)?.parse::<usize>().ok();
     let anonymous = field(1)?.saturating_sub(field(2)?) * rustix::param::page_size();
     Some(anonymous.saturating_sub(stats::resident::read().ok()?) as u64)
-}
-
-/// Returns the sum of all bytes that the calling thread has allocated, and of those that it has freed.
-#[must_use]
-pub fn thread_turnover_bytes() -> u64 {
-    thread_local! {
-        static COUNTERS: [Option<thread::ThreadLocal<u64>>; 2] =
-            [thread::allocatedp::read().ok(), thread::deallocatedp::read().ok()];
-    }
-    COUNTERS.with(|counters| counters.iter().flatten().map(|counter| counter.get()).sum())
 }
 
 /// Takes the page faults of this thread's next allocations now. The allocator reuses freed pages before it takes new ones.
@@ -145,14 +137,13 @@ pub fn prefault() {
 /// Returns the free pages of all arenas to the kernel. Otherwise they stay resident for seconds, and no other arena can use
 /// them. Blocks for as long as that takes.
 pub fn release_free_pages() {
-    let delay: Result<isize, _> = b"opt.dirty_decay_ms\0".name().read();
+    let delay = DEFAULT_DECAY_MS.read();
     let (Ok(delay), Ok(arenas)) = (delay, tikv_jemalloc_ctl::arenas::narenas::read()) else {
         return;
     };
     for arena in 0..arenas {
-        let name = format!("arena.{arena}.dirty_decay_ms\0");
         // A delay of zero purges at once. Ignores errors: an arena that was never used has no settings.
-        let _ = [0, delay].map(|delay| name.name().write(delay));
+        let _ = [0, delay].map(|delay| set_decay_ms(arena, delay));
     }
 }
 
@@ -160,9 +151,8 @@ pub fn release_free_pages() {
 /// Then runs [`release_free_pages`]. Blocks.
 pub fn releasing_pages<T>(work: impl FnOnce() -> T) -> T {
     if let Ok(arenas) = tikv_jemalloc_ctl::arenas::narenas::read() {
-        let name = format!("arena.{}.dirty_decay_ms\0", arenas - 1);
         // Ignores errors: the pages then return seconds later.
-        let _ = name.name().write(0_isize);
+        let _ = set_decay_ms(arenas - 1, 0);
     }
     let result = work();
     release_free_pages();
@@ -207,7 +197,7 @@ impl CacheBypass {
     fn set_thread_count(count: usize) {
         THREAD_BYPASS_COUNT.set(count);
         // Ignores errors: the name and the type are fixed, and `tests/heap.rs` checks the effect.
-        let _ = b"thread.tcache.enabled\0".name().write(count == 0);
+        let _ = THREAD_HAS_CACHE.write(count == 0);
     }
 }
 
@@ -219,21 +209,21 @@ impl Drop for CacheBypass {
 }
 
 /// Arena of the allocator. Freed memory returns to the arena that it came from, whichever thread frees it.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Arena(Option<u32>);
 
 impl Arena {
-    const OF_THREAD: &[u8] = b"thread.arena\0";
+    pub const FIRST: Arena = Arena(Some(0));
 
     /// Returns the arena of the calling thread.
     pub fn current() -> Arena {
-        Arena(Self::OF_THREAD.name().read().ok())
+        Arena(THREAD_ARENA.read().ok())
     }
 
     /// Makes the calling thread allocate from this arena.
     pub fn enter(self) {
         // Ignores errors: the thread then keeps its own arena.
-        let _ = self.0.map(|number| Self::OF_THREAD.name().write(number));
+        let _ = self.0.map(|number| THREAD_ARENA.write(number));
     }
 }
 

@@ -267,6 +267,7 @@ mod tests {
     /// first look into the queue, and before it is marked as asleep.
     struct PostsLate(Sender<char>);
 
+    #[expect(clippy::manual_noop_waker, reason = "it acts when it is dropped")]
     impl Wake for PostsLate {
         fn wake(self: Arc<Self>) {}
     }

@@ -15,6 +15,8 @@ pub mod doorbell;
 pub mod executor;
 pub mod fatal;
 pub mod heap;
+#[expect(unsafe_code, reason = "the types of jemalloc's controls")]
+mod heap_controls;
 pub mod mailbox;
 pub mod memory_budget;
 pub mod meters;

@@ -252,10 +252,8 @@ fn values(parameters: &[(String, String)], name: &str) -> Vec<String> {
 fn find_checks(path: &str) -> Option<Vec<Check>> {
     let (family, checks) = if let Some(rest) = path.strip_prefix("/livez") {
         (rest, &LIVEZ[..])
-    } else if let Some(rest) = path.strip_prefix("/readyz") {
-        (rest, &READYZ[..])
     } else {
-        return None;
+        (path.strip_prefix("/readyz")?, &READYZ[..])
     };
     if family.is_empty() {
         return Some(checks.to_vec());

@@ -128,8 +128,8 @@ fn directories_at_the_door() {
     block_on(async {
         let _agreed = group.leader().await;
         let mut members = Vec::new();
-        for member in 0..2 {
-            let status = ask(&group.options[member]).await.expect("an answer");
+        for options in &group.options[..2] {
+            let status = ask(options).await.expect("an answer");
             let header = status.header.expect("every answer has a header");
             members.push((header.cluster_id, header.member_id));
         }

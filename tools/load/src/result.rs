@@ -778,7 +778,7 @@ mod rfc3339 {
         if stamp < Timestamp::UNIX_EPOCH {
             return Err(D::Error::custom(format!("{stamp} is before 1970")));
         }
-        Ok(SystemTime::from(stamp))
+        SystemTime::try_from(stamp).map_err(D::Error::custom)
     }
 }
 

@@ -59,7 +59,7 @@ impl Listing {
 
     fn print(&self, format: WriteOut) {
         if format == WriteOut::Json {
-            print_json(self);
+            let _ = print_json(self);
             return;
         }
         self.faults.iter().for_each(|fault| say!("fault: {fault}"));

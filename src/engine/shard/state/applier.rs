@@ -235,7 +235,7 @@ impl Applier {
         queue: &VecDeque<Queued>,
         steps: &mut Steps,
     ) -> (usize, bool) {
-        let (mut entries, mut effect_count) = (SmallVec::<[_; PREFETCH_KEYS_MAX]>::new(), 0);
+        let (mut entries, mut effect_count) = (SmallVec::<_, PREFETCH_KEYS_MAX>::new(), 0);
         'gathering: for queued in queue {
             let records = match queued {
                 Queued::Entries(records) => records,

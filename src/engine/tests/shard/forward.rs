@@ -170,7 +170,7 @@ fn room_made_by_a_commit_is_used_at_once() {
     let driver = group.member(leader);
     driver.now = driver.now + Duration::from_millis(100);
     driver.tick();
-    let mail: Vec<_> = driver.messages.drain(..).collect();
+    let mail: Vec<_> = std::mem::take(&mut driver.messages);
     for (to, message) in mail {
         if committed(group.member(follower)) < index {
             group.deliver(leader, to, message);

@@ -233,7 +233,7 @@ fn follower_keeps_up() {
         let requests = load.requests(600);
         group.member(leader).ask(requests);
         group.member(leader).settle();
-        let mail: Vec<_> = group.member(leader).messages.drain(..).collect();
+        let mail = std::mem::take(&mut group.member(leader).messages);
         group.member(follower).begin_turn();
         for (to, message) in mail {
             group.deliver(leader, to, message);

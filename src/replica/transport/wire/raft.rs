@@ -178,8 +178,8 @@ plain! {
         |pair| (pair.0.decode()?, pair.1.decode()?);
 }
 
-impl Decode<SmallVec<[raft::TermRun; 2]>> for ArchivedVec<ArchivedTermRun> {
-    fn decode(&self) -> Result<SmallVec<[raft::TermRun; 2]>, WireError> {
+impl Decode<SmallVec<raft::TermRun, 2>> for ArchivedVec<ArchivedTermRun> {
+    fn decode(&self) -> Result<SmallVec<raft::TermRun, 2>, WireError> {
         self.iter()
             .map(|run| match run.count.to_native() {
                 0 => Err(WireError::EmptyRun),

@@ -143,7 +143,7 @@ pub(super) struct Batches {
     /// Room for the receives of one batch. Allocated by the first.
     room: Vec<u8>,
     /// Sockets of the last batch of receives, which may have bytes in the room.
-    receivers: SmallVec<[Token; BATCH_SOCKETS_MAX]>,
+    receivers: SmallVec<Token, BATCH_SOCKETS_MAX>,
     /// Sockets with queued bytes, and their tasks. Those that are not `Queued` are stale.
     queued: Vec<(Token, Waker)>,
     /// Set while a [`Sending`] exists.
@@ -182,7 +182,7 @@ impl Batches {
         let is_readable =
             |token: &Token| find(sources, *token).is_some_and(|it| it.buffers.input.withdraw());
         let others = std::iter::from_fn(|| self.readable.pop_front());
-        let tokens: SmallVec<[Token; BATCH_SOCKETS_MAX]> = std::iter::once(first)
+        let tokens: SmallVec<Token, BATCH_SOCKETS_MAX> = std::iter::once(first)
             .chain(others)
             .filter(is_readable)
             .take(BATCH_SOCKETS_MAX)

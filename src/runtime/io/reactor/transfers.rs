@@ -43,8 +43,7 @@ impl TransferRing {
         &mut self,
         transfers: impl Iterator<Item = Transfer<'a>>,
     ) -> &[Result<usize, Errno>] {
-        let entries: SmallVec<[_; BATCH_SOCKETS_MAX]> =
-            transfers.map(Transfer::into_entry).collect();
+        let entries: SmallVec<_, BATCH_SOCKETS_MAX> = transfers.map(Transfer::into_entry).collect();
         // SAFETY: each entry names a buffer that is borrowed for `'a`.
         unsafe { self.run_entries(entries) }
     }
@@ -55,7 +54,7 @@ impl TransferRing {
     /// The memory that the entries name must be valid, and not in use, during this call.
     unsafe fn run_entries(
         &mut self,
-        entries: SmallVec<[squeue::Entry; BATCH_SOCKETS_MAX]>,
+        entries: SmallVec<squeue::Entry, BATCH_SOCKETS_MAX>,
     ) -> &[Result<usize, Errno>] {
         self.outcomes.resize(entries.len(), Ok(0));
         let mut in_flight = 0;

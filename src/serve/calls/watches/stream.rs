@@ -224,7 +224,7 @@ impl LastHeader {
 }
 
 /// Most rounds have one event, and need no allocation.
-type PerEvent<T> = SmallVec<[T; 1]>;
+type PerEvent<T> = SmallVec<T, 1>;
 
 /// Events of a round or of a response of the shard, each encoded at most once in each form.
 pub(super) struct Encoded<'a> {

@@ -4,6 +4,9 @@
 //! exceptions: times are differences to the previous entry of the block, and some flags share a byte. A put with a key
 //! of 16 bytes takes about 40 bytes. Must never panic on bytes from a file.
 
+use std::convert::Infallible;
+
+use postcard::{DeserializerError, UnexpectedEnd};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -17,6 +20,8 @@ const REVISION_MAX: u64 = 1 << 60;
 const ENTRY_BASE: u8 = 1;
 const ENTRY_OPERATION: u8 = 2;
 const ENTRY_WATCH: u8 = 3;
+
+type Decoded<T> = Result<T, DeserializerError<UnexpectedEnd, Infallible>>;
 
 /// Stored form of an [`Outcome`].
 #[derive(Serialize, Deserialize)]
@@ -56,7 +61,7 @@ pub(super) fn encode_operation(into: &mut Vec<u8>, clock: &mut Nanos, operation:
 }
 
 /// Decodes the entry at the front of `bytes`, and removes it from them.
-pub(super) fn decode(bytes: &mut &[u8], clock: &mut Nanos) -> postcard::Result<Entry> {
+pub(super) fn decode(bytes: &mut &[u8], clock: &mut Nanos) -> Decoded<Entry> {
     Ok(match take(bytes)? {
         ENTRY_BASE => Entry::Base(take(bytes)?),
         ENTRY_OPERATION => {
@@ -86,16 +91,15 @@ pub(super) fn decode(bytes: &mut &[u8], clock: &mut Nanos) -> postcard::Result<E
                 notice,
             })
         }
-        _ => return Err(postcard::Error::DeserializeBadEnum),
+        _ => return Err(DeserializerError::custom("unknown kind of entry")),
     })
 }
 
 fn append(into: &mut Vec<u8>, value: &impl Serialize) {
-    let appended = postcard::to_extend(value, std::mem::take(into));
-    *into = appended.expect("every list has a length, and a vector grows");
+    postcard::to_extend(value, into).expect("every list has a length, and a vector grows");
 }
 
-fn take<'a, T: Deserialize<'a>>(bytes: &mut &'a [u8]) -> postcard::Result<T> {
+fn take<'a, T: Deserialize<'a>>(bytes: &mut &'a [u8]) -> Decoded<T> {
     let (value, rest) = postcard::take_from_bytes(bytes)?;
     *bytes = rest;
     Ok(value)

@@ -106,7 +106,7 @@ impl Counter {
         let mut at = number as usize + 1;
         while at < self.0.len() {
             self.0[at] = by(self.0[at]);
-            at += at & at.wrapping_neg();
+            at += at.isolate_lowest_one();
         }
     }
 
