@@ -28,7 +28,7 @@ pub(super) struct Follower {
     /// File on this machine, in the format of `~/.aws/credentials`.
     pub(super) credentials: Option<PathBuf>,
     /// Flags of `kontiki backup`, by their names without dashes in front.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "super::inventory::or_empty")]
     settings: BTreeMap<String, String>,
 }
 

@@ -52,11 +52,11 @@ pub(super) struct Inventory {
     #[serde(default, deserialize_with = "with_value")]
     log_disk: Option<String>,
     /// Hosts of applications, which get a TCP gateway. Their settings are its flags.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "or_empty")]
     pub(super) clients: Vec<Host>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "or_empty")]
     pub(super) ssh_options: Vec<String>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "or_empty")]
     settings: Settings,
     /// Whether the unit runs `kontiki preflight --fix` before each start.
     #[serde(default)]
@@ -90,7 +90,7 @@ pub(super) struct Host {
     ssh: Option<String>,
     #[serde(default)]
     pub(super) retired: bool,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "or_empty")]
     pub(super) settings: Settings,
 }
 
@@ -384,6 +384,13 @@ fn with_value<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(
     input: D,
 ) -> Result<Option<T>, D::Error> {
     T::deserialize(input).map(Some)
+}
+
+/// Reads a list or a map. Its key stays without a value when all items are commented out.
+pub(super) fn or_empty<'de, D: serde::Deserializer<'de>, T: Deserialize<'de> + Default>(
+    input: D,
+) -> Result<T, D::Error> {
+    Option::deserialize(input).map(Option::unwrap_or_default)
 }
 
 fn reserved(name: &str) -> Fault {

@@ -298,7 +298,7 @@ fn continuous_backup_is_read() {
 /// Goal: an inventory may be saved as Windows does, and may have YAML's spellings of booleans and numbers.
 #[test]
 fn inventory_in_other_spellings_is_read() {
-    let text = "\u{feff}cluster: test\r\npackage: k.deb\r\nssh-options:\r\nbackup:\r\nhosts:\r\n\
+    let text = "\u{feff}cluster: test\r\npackage: k.deb\r\nssh-options:\r\nbackup:\r\nclients: ~\r\nhosts:\r\n\
                 - {name: no, address: 127.0.0.1, retired: no, peer-port: '2480', settings: }\r\n\
                 settings: {enable-v2: yes, console: FALSE, pre-vote: Off, quota-backend-bytes: 8e9, max-txn-ops: 1_000, cors: no}\r\n";
     let little = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
