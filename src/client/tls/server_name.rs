@@ -33,7 +33,7 @@ pub fn is_valid_server_name(host: &str) -> bool {
     ServerName::try_from(host).is_ok()
 }
 
-/// Returns the host that was given to [`for_host`].
+/// Returns the host that was given to [`for_host`]. rustls drops the final dot of an ordinary one.
 pub(super) fn host_of(name: &ServerName<'_>) -> String {
     let name = name.to_str();
     match name.strip_suffix(SUFFIX) {
@@ -45,7 +45,7 @@ pub(super) fn host_of(name: &ServerName<'_>) -> String {
 /// Returns the server name, and whether it is a stand-in.
 fn encode(host: &str) -> io::Result<(ServerName<'static>, bool)> {
     // A host that looks like a stand-in is encoded too. Otherwise it would be checked as another host.
-    let is_stand_in = !is_valid_server_name(host) || host.ends_with(SUFFIX);
+    let is_stand_in = !is_valid_server_name(host) || host.trim_end_matches('.').ends_with(SUFFIX);
     let text = match is_stand_in {
         true => host.replace('.', "_.") + SUFFIX,
         false => host.to_owned(),
@@ -62,13 +62,22 @@ mod tests {
     /// Goal: the verifier sees exactly the host that was dialed, and ordinary hosts keep their SNI.
     #[test]
     fn stand_ins_are_reversible() {
-        let ordinary = ["db.test", "db_.test.", "10.0.0.1", "::1"];
-        let odd = ["db.1", "db.1.", "7", "db-.test", "a_.1", "db_.1_.invalid"];
+        let ordinary = ["db.test", "db_.test", "10.0.0.1", "::1"];
+        let odd = [
+            "db.1",
+            "db.1.",
+            "7",
+            "db-.test",
+            "a_.1",
+            "db_.1_.invalid",
+            "db_.invalid.",
+        ];
         for host in ordinary.into_iter().chain(odd) {
             let (name, is_stand_in) = encode(host).unwrap();
             assert_eq!(host_of(&name), host);
             assert_eq!(is_stand_in, odd.contains(&host), "{host}");
         }
+        assert_eq!(host_of(&encode("db.test.").unwrap().0), "db.test");
         assert!(encode("db 1").is_err());
     }
 }

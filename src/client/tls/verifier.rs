@@ -80,8 +80,11 @@ impl ServerCertVerifier for Servers {
         if let Some(trust) = &self.0 {
             let chain = parse(leaf, intermediates)?;
             trust.verify(&chain, Usage::Server, now)?;
-            if !chain[0].hosts.contains(&host_of(name)) {
-                let (expected, presented) = (name.to_owned(), chain[0].hosts.shown());
+            let (host, hosts) = (host_of(name), &chain[0].hosts);
+            // A certificate may have the final dot that rustls has dropped from the host.
+            let is_name = matches!(name, ServerName::DnsName(_));
+            if !(hosts.contains(&host) || is_name && hosts.contains(&format!("{host}."))) {
+                let (expected, presented) = (name.to_owned(), hosts.shown());
                 return Err(CertificateError::NotValidForNameContext {
                     expected,
                     presented,
