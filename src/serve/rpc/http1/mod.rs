@@ -265,7 +265,8 @@ impl Service {
             self.progress.phase.set(Phase::Calling);
         }
         let mut response = respond(reply, serving);
-        if !is_read {
+        // A client may have sent the first bytes for its tunnel, and they are no request.
+        if !is_read || head.method == Method::CONNECT {
             self.left_body.set(true);
             let close = HeaderValue::from_static("close");
             response.headers_mut().insert(header::CONNECTION, close);

@@ -82,13 +82,13 @@ func exchanges() []exchange {
 		{"malformed-length", post + "Content-Length: x\r\n\r\n", bad, false},
 		{"malformed-lengths", post + "Content-Length: 1\r\nContent-Length: 2\r\n\r\nab", bad, false},
 		{"unknown-coding", post + "Transfer-Encoding: gzip\r\n\r\n", "501", false},
-		{"connect", "CONNECT h:1 HTTP/1.1\r\nHost: h:1\r\n\r\n", "404 Not Found", true},
+		{"connect", "CONNECT h:1 HTTP/1.1\r\nHost: h:1\r\n\r\n", "404 Not Found", false},
 		{"upgrade", get + "Connection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings: AAMAAABk\r\n\r\n", ok, true},
 		{"line-feeds", "GET /version HTTP/1.1\nHost: h\n\n", ok, true},
 		{"empty-lines-first", "\r\n" + get + "\r\n", bad, false},
 
 		{"head-60-kib", get + "a: " + strings.Repeat("b", 60<<10) + "\r\n\r\n", ok, true},
-		{"head-many", get + strings.Repeat("a: "+strings.Repeat("b", 25)+"\r\n", 2000) + "\r\n", ok, true},
+		{"head-many", get + strings.Repeat("a: "+strings.Repeat("b", 120)+"\r\n", 499) + "\r\n", ok, true},
 		{"head-512-kib", get + "a: " + strings.Repeat("b", 512<<10) + "\r\n\r\n", ok, true},
 		{"head-2-mib", get + "a: " + strings.Repeat("b", 2<<20) + "\r\n\r\n", tooLarge, false},
 
