@@ -231,19 +231,25 @@ func addShapes(cases map[string]setup, ca func(...change) *draft) {
 	}
 }
 
+const invalidString = "has an invalid string type or character; reissue it"
+
 // stricter has the cases that etcd accepts and we reject, with a part of our error. The compatibility page lists them.
 var stricter = map[string]string{
-	"leaf: RSA 1024":              "has 1024 bits; use a key with 2048",
-	"intermediate: RSA 1024":      "has 1024 bits; use a key with 2048",
-	"root: RSA 1024":              "has 1024 bits; use a key with 2048",
-	"trusted leaf: RSA 1024":      "has 1024 bits; use a key with 2048",
-	"intermediate: P-224":         "type is not supported; use RSA",
-	"root: P-224":                 "type is not supported; use RSA",
-	"explicit policy that is met": "certificate policies, which is not supported; reissue it",
-	"leaf: mapping of any policy": "certificate policies, which is not supported; reissue it",
-	"7 intermediates":             "more than 6 intermediate CAs",
-	"permitted URI, inside":       "constrain only DNS names and IP addresses",
-	"excluded URI, outside":       "constrain only DNS names and IP addresses",
-	"permitted mail, inside":      "constrain only DNS names and IP addresses",
-	"excluded mail, outside":      "constrain only DNS names and IP addresses",
+	"leaf: RSA 1024":                "has 1024 bits; use a key with 2048",
+	"intermediate: RSA 1024":        "has 1024 bits; use a key with 2048",
+	"root: RSA 1024":                "has 1024 bits; use a key with 2048",
+	"trusted leaf: RSA 1024":        "has 1024 bits; use a key with 2048",
+	"leaf: UniversalString":         invalidString,
+	"intermediate: UniversalString": invalidString,
+	"root: UniversalString":         invalidString,
+	"trusted leaf: UniversalString": invalidString,
+	"intermediate: P-224":           "type is not supported; use RSA",
+	"root: P-224":                   "type is not supported; use RSA",
+	"explicit policy that is met":   "certificate policies, which is not supported; reissue it",
+	"leaf: mapping of any policy":   "certificate policies, which is not supported; reissue it",
+	"7 intermediates":               "more than 6 intermediate CAs",
+	"permitted URI, inside":         "constrain only DNS names and IP addresses",
+	"excluded URI, outside":         "constrain only DNS names and IP addresses",
+	"permitted mail, inside":        "constrain only DNS names and IP addresses",
+	"excluded mail, outside":        "constrain only DNS names and IP addresses",
 }

@@ -1,3 +1,6 @@
+// Most other clients send their first key for X25519, as Go does with this setting.
+//go:debug tlsdemote256ecc=0
+
 package secure
 
 import (

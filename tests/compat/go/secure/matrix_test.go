@@ -131,8 +131,10 @@ func TestCertificateMatrix(t *testing.T) {
 	// No member starts with a malformed CA, so only the clients get those.
 	isMalformed := func(der []byte) bool { _, err := x509.ParseCertificate(der); return err != nil }
 	trusted := chain(old).trusted
-	for _, s := range cases {
-		trusted = append(trusted, slices.DeleteFunc(slices.Clone(s.trusted), isMalformed)...)
+	for name, s := range cases {
+		if stricter[name] != invalidString {
+			trusted = append(trusted, slices.DeleteFunc(slices.Clone(s.trusted), isMalformed)...)
+		}
 	}
 	list := writeFile(t, old.revoke(2, revokedSerial))
 	etcd, kontiki := securePair(t, trusted, "--client-crl-file", list, "--peer-crl-file", list)
@@ -187,8 +189,12 @@ func TestAllowedNames(t *testing.T) {
 	} {
 		check(acceptsClient, want, hosts(dns("!"), dns(name)))
 	}
-	for address, want := range map[string]bool{"10.0.0.1": true, "::ffff:10.0.0.1": true, "::1": true, "10.0.0.2": false, "::10.0.0.1": false} {
+	for address, want := range map[string]bool{"10.0.0.1": true, "::1": true, "10.0.0.2": false, "::10.0.0.1": false} {
 		check(acceptsClient, want, hosts(ip(address)))
+	}
+	// Whether etcd parses this form depends on the Go that has built it.
+	if mapped := chain(newDraft(hosts(ip("::ffff:10.0.0.1"))), root); !acceptsClient(kontiki, mapped.config(tls.VersionTLS13)) {
+		t.Error("an IPv4 address in the form of IPv6 does not match")
 	}
 	check(acceptsClient, false, both(without(altNames), subject(commonName(asn1.TagUTF8String, "a.b.test"))))
 	check(acceptsClient, false, hosts(uri("https://a.b.test"), email("a.b.test")))
