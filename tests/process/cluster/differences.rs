@@ -49,8 +49,10 @@ fn flood() {
     group.kill(restarted);
     group.start_missing();
     for member in 0..3 {
-        let found = block_on(async { get(&group.client(member).await, "k").await });
-        assert!(found.expect("a get").expect("the key").0 == format!("{PUTS}{text}"));
+        // A get times out while its member rebuilds the values.
+        let revision = || group.metric(member, "etcd_debugging_mvcc_current_revision");
+        eventually(|| revision() > PUTS as f64);
+        assert!(value(&group, member, "k") == Some(format!("{PUTS}{text}")));
         let peak_mib = memory(&group, member, "VmHWM") / MIB;
         assert!(peak_mib < 150, "member {member}: {peak_mib} MiB");
     }

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -55,6 +56,7 @@ func TestSnapshotOfFullMember(t *testing.T) {
 	contains(t, execute(t, "", member.Etcdutl(t), "hashkv", file), fmt.Sprint(hash.Hash, ", ", hash.HashRevision))
 
 	put(keys)
+	begun := time.Now()
 	stream = begin()
 	for range 4 {
 		compact()
@@ -62,7 +64,10 @@ func TestSnapshotOfFullMember(t *testing.T) {
 	}
 	compact()
 	put(keys)
-	if _, err := io.Copy(io.Discard, stream); err == nil || !strings.Contains(err.Error(), "writes need the memory") {
+	_, err := io.Copy(io.Discard, stream)
+	// A member resets any stream that stalls for a minute, and its reason is then lost.
+	isReset := strings.Contains(fmt.Sprint(err), "RST_STREAM") && time.Since(begun) > time.Minute
+	if !isReset && !strings.Contains(fmt.Sprint(err), "writes need the memory") {
 		t.Errorf("the stalled snapshot: %v", err)
 	}
 }

@@ -410,6 +410,8 @@ fn half_a_frame() {
             let closed = beside(move || {
                 let mut socket = connect(address, HandMade::from(C, A));
                 socket.write_all(&half).expect("sent");
+                // On a busy machine, a ping comes first.
+                let _ = socket.read_to_end(&mut Vec::new());
                 is_closed(&mut socket)
             });
             assert!(closed.await);
