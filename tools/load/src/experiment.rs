@@ -96,7 +96,7 @@ pub struct Setup {
 impl Setup {
     pub(crate) fn cluster(&self) -> Result<ClusterOptions, Failure> {
         within("--members", self.servers.members, 3..=MEMBERS_MAX)?;
-        Ok(self.servers.options(self.program, &self.flags)?)
+        self.servers.options(self.program, &self.flags)
     }
 }
 
@@ -245,10 +245,7 @@ impl<F: Found> Outcome<F> {
 
 /// Fails after a signal to end.
 pub(crate) fn check_stop(stop: &AtomicBool) -> Result<(), Failure> {
-    match stop.load(Ordering::Relaxed) {
-        true => Err("interrupted".into()),
-        false => Ok(()),
-    }
+    (!stop.load(Ordering::Relaxed)).ok_or_else(|| "interrupted".into())
 }
 
 #[cfg(test)]

@@ -32,32 +32,23 @@ pub(crate) fn within<T: PartialOrd + Debug>(
     value: T,
     bounds: RangeInclusive<T>,
 ) -> Result<(), String> {
-    match bounds.contains(&value) {
-        true => Ok(()),
-        false => Err(format!(
-            "{flag} must be from {:?} to {:?}",
-            bounds.start(),
-            bounds.end()
-        )),
-    }
+    let (min, max) = (bounds.start(), bounds.end());
+    (bounds.contains(&value)).ok_or_else(|| format!("{flag} must be from {min:?} to {max:?}"))
 }
 
 /// Checks the value of a flag against its lower bound.
 pub(crate) fn at_least<T: PartialOrd + Debug>(flag: &str, value: T, min: T) -> Result<(), String> {
-    match value >= min {
-        true => Ok(()),
-        false => Err(format!("{flag} must be at least {min:?}")),
-    }
+    (value >= min).ok_or_else(|| format!("{flag} must be at least {min:?}"))
 }
 
 /// Checks the value of `--rate`.
 pub(crate) fn check_rate(rate: f64) -> Result<(), String> {
-    match rate > 0.0 && rate <= RATE_MAX {
-        true => Ok(()),
-        false => Err(format!(
-            "--rate must be above zero, and at most {RATE_MAX:.0}"
-        )),
-    }
+    (rate > 0.0 && rate <= RATE_MAX)
+        .ok_or_else(|| format!("--rate must be above zero, and at most {RATE_MAX:.0}"))
+}
+
+pub(crate) fn check_compact_every(interval: Duration) -> Result<(), String> {
+    at_least("--compact-every", interval, Duration::from_millis(100))
 }
 
 /// Parses a duration in Go's syntax. It may be at most a year, so that points in time cannot overflow.

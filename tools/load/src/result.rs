@@ -25,7 +25,6 @@ use std::time::{Duration, SystemTime};
 use kontiki_stalls::Breakdown;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use thiserror::Error;
 
 use crate::workload::Kind;
 
@@ -33,7 +32,7 @@ pub use figure::{Better, Figure};
 pub use generator::{Generator, GeneratorFault};
 pub(crate) use host::busy_warning;
 pub use host::{Host, Stalled};
-pub use latency::{LATENCY_NS_MAX, Latency, LatencyParts, Packed, PackedError, Summary};
+pub use latency::{LATENCY_NS_MAX, Latency, LatencyParts, Packed, Summary};
 pub use machine::Machine;
 pub use member::{MemberResult, Reading, Role};
 pub use optimum::Optimum;
@@ -290,30 +289,6 @@ pub struct RampStep {
     pub first_obstacle: Option<String>,
 }
 
-/// Why a result cannot be used.
-#[derive(Debug, Error)]
-pub enum ResultError {
-    /// Error of the file system.
-    #[error("{path}: {error}")]
-    File { path: String, error: io::Error },
-    /// Not a result, or a damaged one.
-    #[error("{path}: not a result of kontiki-load: {error}")]
-    Content {
-        path: String,
-        error: serde_json::Error,
-    },
-    /// Above [`RESULT_FILE_BYTES_MAX`].
-    #[error("{path}: {size} bytes, more than {RESULT_FILE_BYTES_MAX}")]
-    TooLarge { path: String, size: u64 },
-    /// Written by a newer version.
-    #[error("{path}: format {format}; this version reads up to {format_max}")]
-    Format {
-        path: String,
-        format: u32,
-        format_max: u32,
-    },
-}
-
 impl ResultFile {
     /// Creates the content of a file for these runs.
     pub fn new(runs: Vec<RunResult>) -> ResultFile {
@@ -332,12 +307,12 @@ impl ResultFile {
     }
 
     /// Parses JSON; `name` is the file's name in an error.
-    pub fn from_json(name: &str, text: &str) -> Result<ResultFile, ResultError> {
+    pub fn from_json(name: &str, text: &str) -> Result<ResultFile, String> {
         parse(name, text, FORMAT_VERSION)
     }
 
     /// Reads a file with the text of [`ResultFile::to_json`].
-    pub fn read(path: &Path) -> Result<ResultFile, ResultError> {
+    pub fn read(path: &Path) -> Result<ResultFile, String> {
         ResultFile::from_json(&path.display().to_string(), &read_whole(path)?)
     }
 }
@@ -347,50 +322,45 @@ pub(crate) fn parse<T: DeserializeOwned>(
     name: &str,
     text: &str,
     format_max: u32,
-) -> Result<T, ResultError> {
+) -> Result<T, String> {
     /// Read first: other fields may differ between versions.
     #[derive(Deserialize)]
     struct Header {
         format: u32,
     }
-    let content = |error| ResultError::Content {
-        path: name.to_owned(),
-        error,
-    };
+    let content = |error| format!("{name}: not a result of kontiki-load: {error}");
     let Header { format } = serde_json::from_str(text).map_err(content)?;
     if format > format_max {
-        let path = name.to_owned();
-        return Err(ResultError::Format {
-            path,
-            format,
-            format_max,
-        });
+        return Err(format!(
+            "{name}: format {format}; this version reads up to {format_max}"
+        ));
     }
     serde_json::from_str(text).map_err(content)
 }
 
 /// Reads a result file, up to [`RESULT_FILE_BYTES_MAX`].
-pub(crate) fn read_whole(path: &Path) -> Result<String, ResultError> {
+pub(crate) fn read_whole(path: &Path) -> Result<String, String> {
     let file = File::open(path).map_err(failed(path))?;
     let size = file.metadata().map_err(failed(path))?.len();
     if size > RESULT_FILE_BYTES_MAX {
-        let path = path.display().to_string();
-        return Err(ResultError::TooLarge { path, size });
+        let path = path.display();
+        return Err(format!(
+            "{path}: {size} bytes, more than {RESULT_FILE_BYTES_MAX}"
+        ));
     }
     // The file may grow while it is read.
     io::read_to_string(file.take(RESULT_FILE_BYTES_MAX)).map_err(failed(path))
 }
 
 /// Writes a temporary file beside `path`, and renames it.
-pub(crate) fn write_whole(path: &Path, content: &[u8]) -> Result<(), ResultError> {
+pub(crate) fn write_whole(path: &Path, content: &[u8]) -> Result<(), String> {
     let beside = path.with_added_extension("part");
     std::fs::write(&beside, content).map_err(failed(path))?;
     std::fs::rename(&beside, path).map_err(failed(path))
 }
 
-fn failed(path: &Path) -> impl FnOnce(io::Error) -> ResultError {
-    let path = path.display().to_string();
-    |error| ResultError::File { path, error }
+fn failed(path: &Path) -> impl FnOnce(io::Error) -> String {
+    move |error| format!("{}: {error}", path.display())
 }
 
 impl RunResult {

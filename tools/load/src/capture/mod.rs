@@ -6,7 +6,6 @@
 mod model;
 mod prefixes;
 
-use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -70,7 +69,7 @@ struct Capture<'a> {
 }
 
 /// Prints the file. If it is partial, that is an error too.
-pub(crate) fn run(spec: &Spec, stop: &AtomicBool) -> Result<ExitCode, Failure> {
+pub(crate) fn run(spec: &Spec, stop: &AtomicBool) -> Result<(), Failure> {
     at_least("--duration", spec.duration, Duration::from_secs(1))?;
     within("--depth", spec.depth, 0..=16)?;
     let (endpoints, access) = spec.connect.resolve()?;
@@ -128,10 +127,8 @@ pub(crate) fn run(spec: &Spec, stop: &AtomicBool) -> Result<ExitCode, Failure> {
         text += &format!("# PARTIAL: {}\n", shown(gap));
     }
     print(&(text + &file))?;
-    match gaps.is_empty() {
-        true => Ok(ExitCode::SUCCESS),
-        false => Err(format!("the file is partial: {}", gaps.join("; ")).into()),
-    }
+    let partial = || format!("the file is partial: {}", gaps.join("; ")).into();
+    gaps.is_empty().ok_or_else(partial)
 }
 
 /// Cuts the keys with `prefix` where a shard begins or ends, because no request may span two shards.

@@ -3,7 +3,6 @@
 //! Deletes only ranges in which every key is the prefix and a number, because the prefix may hold other data. The keys of
 //! a workload file have two digits and a slash between them.
 
-use std::process::ExitCode;
 use std::time::Duration;
 
 use kontiki_harness::messages::{
@@ -32,10 +31,9 @@ pub(super) struct Arguments {
     connect: ConnectFlags,
 }
 
-pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
+pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let (endpoints, access) = arguments.connect.resolve()?;
-    clean(&endpoints, &access, &arguments.prefix)?;
-    Ok(ExitCode::SUCCESS)
+    clean(&endpoints, &access, &arguments.prefix)
 }
 
 pub(super) fn clean(endpoints: &[Endpoint], access: &Access, prefix: &str) -> Result<(), Failure> {

@@ -1,7 +1,5 @@
 //! Subcommands that control their servers: `benchmark`, `compare`, and the three experiments.
 
-use std::process::ExitCode;
-
 use super::load::stop_at_signals;
 use super::outputs::{Outputs, RunOutputs};
 use super::require::Guard;
@@ -14,7 +12,7 @@ pub(super) fn benchmark(
     spec: &benchmark::Spec,
     mut files: Outputs,
     guard: &Guard,
-) -> Result<ExitCode, Failure> {
+) -> Result<(), Failure> {
     files.keep_in(benchmark::OUT_DEFAULT);
     let outputs = RunOutputs {
         files,
@@ -38,7 +36,7 @@ pub(super) fn benchmark(
     deliver(&outcome, &outputs.files)
 }
 
-pub(super) fn compare(spec: &compare::Spec, outputs: &RunOutputs) -> Result<ExitCode, Failure> {
+pub(super) fn compare(spec: &compare::Spec, outputs: &RunOutputs) -> Result<(), Failure> {
     let sides = spec.sides()?;
     outputs.prepare()?;
     spec.servers.bind_generator()?;
@@ -53,7 +51,7 @@ pub(super) fn compare(spec: &compare::Spec, outputs: &RunOutputs) -> Result<Exit
     ended(failure)
 }
 
-pub(super) fn experiment<E: Experiment>(spec: &E, outputs: &Outputs) -> Result<ExitCode, Failure> {
+pub(super) fn experiment<E: Experiment>(spec: &E, outputs: &Outputs) -> Result<(), Failure> {
     let cluster = spec.cluster()?;
     outputs.prepare()?;
     // An experiment may copy the members' logs there before it has a result.
@@ -65,7 +63,7 @@ pub(super) fn experiment<E: Experiment>(spec: &E, outputs: &Outputs) -> Result<E
     deliver(&outcome, outputs)
 }
 
-pub(super) fn failover(spec: &failover::Spec, outputs: &Outputs) -> Result<ExitCode, Failure> {
+pub(super) fn failover(spec: &failover::Spec, outputs: &Outputs) -> Result<(), Failure> {
     if !spec.has_running_cluster() {
         return experiment(spec, outputs);
     }
@@ -74,7 +72,7 @@ pub(super) fn failover(spec: &failover::Spec, outputs: &Outputs) -> Result<ExitC
     deliver(&cluster.measure(&*stop_at_signals()?)?, outputs)
 }
 
-fn deliver<F: Found>(outcome: &Outcome<F>, outputs: &Outputs) -> Result<ExitCode, Failure> {
+fn deliver<F: Found>(outcome: &Outcome<F>, outputs: &Outputs) -> Result<(), Failure> {
     let failure = outcome.failure();
     match failure {
         None => outputs.deliver(outcome)?,
@@ -83,7 +81,6 @@ fn deliver<F: Found>(outcome: &Outcome<F>, outputs: &Outputs) -> Result<ExitCode
     ended(failure)
 }
 
-/// Returns exit code 0 without a failure.
-fn ended(failure: Option<String>) -> Result<ExitCode, Failure> {
-    failure.map_or(Ok(ExitCode::SUCCESS), |failure| Err(failure.into()))
+fn ended(failure: Option<String>) -> Result<(), Failure> {
+    failure.map_or(Ok(()), |failure| Err(failure.into()))
 }

@@ -1,6 +1,5 @@
 //! `kontiki-load lease`: leases granted, renewed, revoked and ended by time.
 
-use std::process::ExitCode;
 use std::time::Duration;
 
 use super::load::LoadArguments;
@@ -39,7 +38,7 @@ enum Operation {
     Expire,
 }
 
-pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
+pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     arguments.load.run(workload(arguments)?)
 }
 

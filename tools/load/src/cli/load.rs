@@ -1,7 +1,6 @@
 //! Common frame of subcommands that load given servers: flags, run and results.
 
 use std::path::PathBuf;
-use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -14,7 +13,7 @@ use super::hosts::Hosts;
 use super::outputs::{RunOutputs, check_distinct};
 use super::require::{self, Guard};
 use crate::connect::ConnectFlags;
-use crate::flags::{Failure, at_least, check_rate, duration, within};
+use crate::flags::{Failure, at_least, check_compact_every, check_rate, duration, within};
 use crate::output::{note, print};
 use crate::report::runs::failures;
 use crate::result::{ResultFile, RunResult};
@@ -204,7 +203,7 @@ impl LoadArguments {
     }
 
     /// Runs the load of a subcommand.
-    pub(super) fn run(&self, load: PrefixLoad) -> Result<ExitCode, Failure> {
+    pub(super) fn run(&self, load: PrefixLoad) -> Result<(), Failure> {
         at_least("--keys", load.keys.count, 1)?;
         self.run_workload(load.into())
     }
@@ -221,7 +220,7 @@ impl<W: clap::Args> LoadArguments<W> {
     }
 
     /// Prints a workload at the first rate. A closed loop has none.
-    fn print(&self, mut workload: WorkloadSpec) -> Result<ExitCode, Failure> {
+    fn print(&self, mut workload: WorkloadSpec) -> Result<(), Failure> {
         let rate = self.shape.rate.first().copied().or(workload.stated_rate);
         rate.map(check_rate).transpose()?;
         let factor = rate.unwrap_or(PRINTED_RATE) / workload.weight_sum();
@@ -233,8 +232,7 @@ impl<W: clap::Args> LoadArguments<W> {
                 load.name.clone_from(&workload.prefix);
             }
         }
-        print(&file::text(&workload.loads, |_, _| None))?;
-        Ok(ExitCode::SUCCESS)
+        Ok(print(&file::text(&workload.loads, |_, _| None))?)
     }
 
     /// Returns whether the load is an open loop.
@@ -264,8 +262,8 @@ impl<W: clap::Args> LoadArguments<W> {
         self.shape.threads
     }
 
-    /// Runs the workload, delivers the result, and returns the exit code.
-    pub(super) fn run_workload(&self, workload: WorkloadSpec) -> Result<ExitCode, Failure> {
+    /// Runs the workload, and delivers the result.
+    pub(super) fn run_workload(&self, workload: WorkloadSpec) -> Result<(), Failure> {
         if self.data.print_workload {
             return self.print(workload);
         }
@@ -347,8 +345,8 @@ impl<W: clap::Args> LoadArguments<W> {
         Ok(runs)
     }
 
-    /// Delivers the runs, and returns the exit code.
-    fn judge(&self, mut runs: Vec<RunResult>, saved: &[RunResult]) -> Result<ExitCode, Failure> {
+    /// Delivers the runs. Fails if they are partial, have errors, or violate a bound.
+    fn judge(&self, mut runs: Vec<RunResult>, saved: &[RunResult]) -> Result<(), Failure> {
         let mut unmet = Vec::new();
         for (index, violation) in
             require::check(&self.guard.require, &runs, saved, self.allow_errors)
@@ -376,10 +374,7 @@ impl<W: clap::Args> LoadArguments<W> {
         if let Some(failed) = failed.filter(|_| !self.allow_errors) {
             return Err(failed.into());
         }
-        if !unmet.is_empty() {
-            return Err(unmet.join("; ").into());
-        }
-        Ok(ExitCode::SUCCESS)
+        unmet.is_empty().ok_or_else(|| unmet.join("; ").into())
     }
 
     fn spec(&self, workload: WorkloadSpec) -> Result<RunSpec, Failure> {
@@ -400,9 +395,9 @@ impl<W: clap::Args> LoadArguments<W> {
             .unwrap_or(CONNECTIONS.min(in_flight));
         at_least("--in-flight", in_flight, 1)?;
         at_least("--connections", connections, 1)?;
-        if let Some(every) = self.data.compact_every {
-            at_least("--compact-every", every, Duration::from_millis(100))?;
-        }
+        self.data
+            .compact_every
+            .map_or(Ok(()), check_compact_every)?;
         at_least("--threads", shape.threads, 1)?;
         within("the number of rates", shape.rate.len(), 0..=RATES_MAX)?;
         if shape.rate.is_empty() && (shape.ramp || shape.poisson) {

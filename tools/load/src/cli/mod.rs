@@ -95,6 +95,7 @@ struct WithOutputs<S: clap::Args, O: clap::Args> {
 /// Runs the subcommand. A failure is one line on stderr and exit code 1; a wrong command line is exit code 2.
 pub fn main() -> ExitCode {
     raise_descriptor_limit();
+    let mut code = ExitCode::SUCCESS;
     let done = match CommandLine::parse().command {
         Command::Put(arguments) => operations::write(Kind::Put, &arguments),
         Command::Get(arguments) => operations::get(&arguments),
@@ -110,18 +111,18 @@ pub fn main() -> ExitCode {
         }
         Command::Run(arguments) => run::run(arguments),
         Command::Benchmark { both, guard } => cluster::benchmark(&both.spec, both.outputs, &guard),
-        Command::Generate => generators::serve().map(|()| ExitCode::SUCCESS),
+        Command::Generate => generators::serve(),
         Command::Compare(both) => cluster::compare(&both.spec, &both.outputs),
         Command::Failover(both) => cluster::failover(&both.spec, &both.outputs),
-        Command::AfterFailover(restore) => restore.run().map(|()| ExitCode::SUCCESS),
+        Command::AfterFailover(restore) => restore.run(),
         Command::Elections(both) => cluster::experiment(&both.spec, &both.outputs),
         Command::SlowFollower(both) => cluster::experiment(&both.spec, &both.outputs),
         Command::Clean(arguments) => clean::run(&arguments),
-        Command::Check(arguments) => check::run(&arguments),
+        Command::Check(arguments) => check::run(&arguments).map(|own| code = own),
         Command::Report(arguments) => report::run(&arguments),
     };
     match done {
-        Ok(code) => code,
+        Ok(()) => code,
         Err(failure) => {
             note(format_args!("kontiki-load: {failure}"));
             ExitCode::FAILURE

@@ -1,7 +1,5 @@
 //! Subcommands that load given servers, except `lease`: their own flags, and their workloads.
 
-use std::process::ExitCode;
-
 use super::load::LoadArguments;
 use crate::flags::{Failure, within};
 use crate::workload::{KUBE_MIX, Kind, PrefixLoad};
@@ -80,31 +78,28 @@ pub(super) struct KubeArguments {
     load: LoadArguments,
 }
 
-pub(super) fn write(kind: Kind, load: &LoadArguments) -> Result<ExitCode, Failure> {
+pub(super) fn write(kind: Kind, load: &LoadArguments) -> Result<(), Failure> {
     let mut workload = load.workload(vec![(kind, 1.0)]);
     // Deletions need existing keys.
     workload.fill |= kind == Kind::Delete;
     load.run(workload)
 }
 
-pub(super) fn get(arguments: &GetArguments) -> Result<ExitCode, Failure> {
+pub(super) fn get(arguments: &GetArguments) -> Result<(), Failure> {
     let mut workload = arguments.load.workload(vec![(Kind::Get, 1.0)]);
     workload.serializable = arguments.serializable;
     arguments.load.run(workload)
 }
 
 /// Runs a mix that may contain ranges.
-pub(super) fn range(
-    mix: Vec<(Kind, f64)>,
-    arguments: &RangeArguments,
-) -> Result<ExitCode, Failure> {
+pub(super) fn range(mix: Vec<(Kind, f64)>, arguments: &RangeArguments) -> Result<(), Failure> {
     let mut workload = arguments.get.load.workload(mix);
     workload.serializable = arguments.get.serializable;
     workload.range_keys = arguments.range_keys.max(1);
     arguments.get.load.run(workload)
 }
 
-pub(super) fn mixed(arguments: &MixedArguments) -> Result<ExitCode, Failure> {
+pub(super) fn mixed(arguments: &MixedArguments) -> Result<(), Failure> {
     let mut mix = vec![
         (Kind::Put, arguments.put),
         (Kind::Get, arguments.get),
@@ -123,7 +118,7 @@ pub(super) fn mixed(arguments: &MixedArguments) -> Result<ExitCode, Failure> {
     range(mix.collect(), &arguments.reads)
 }
 
-pub(super) fn watch(arguments: &WatchArguments) -> Result<ExitCode, Failure> {
+pub(super) fn watch(arguments: &WatchArguments) -> Result<(), Failure> {
     let mut workload = arguments.load.workload(vec![(Kind::Put, 1.0)]);
     workload.watch_streams = arguments.watch_streams.max(1);
     workload.watched_keys = arguments.watched_keys;
@@ -133,7 +128,7 @@ pub(super) fn watch(arguments: &WatchArguments) -> Result<ExitCode, Failure> {
     arguments.load.run(watched(workload, arguments.watchers))
 }
 
-pub(super) fn kube(arguments: &KubeArguments) -> Result<ExitCode, Failure> {
+pub(super) fn kube(arguments: &KubeArguments) -> Result<(), Failure> {
     let mut workload = arguments.load.workload(KUBE_MIX.to_vec());
     workload.range_keys = arguments.list_keys.max(1);
     workload.leases = arguments.leases.max(1);

@@ -1,7 +1,6 @@
 //! `kontiki-load report`: renders kept results.
 
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -41,7 +40,7 @@ struct Marks {
 }
 
 /// Partial and failed results in the files are no failure.
-pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
+pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let mut files = Vec::new();
     for path in &arguments.files {
         let file = &result_file(path)?;
@@ -92,8 +91,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         runs[0].notes.extend(warning);
         runs = Vec::from_iter(RunResult::merge(runs));
     }
-    arguments.outputs.deliver(runs)?;
-    Ok(ExitCode::SUCCESS)
+    arguments.outputs.deliver(runs)
 }
 
 /// Fails if the runs differ in program, version, number of members, or side of a comparison. Returns a warning if they
@@ -129,11 +127,7 @@ fn result_file(path: &Path) -> Result<PathBuf, Failure> {
     Err(format!("{} contains {found}; name the JSON file", path.display()).into())
 }
 
-fn experiment<F: Found>(
-    arguments: &Arguments,
-    name: &str,
-    text: &str,
-) -> Result<ExitCode, Failure> {
+fn experiment<F: Found>(arguments: &Arguments, name: &str, text: &str) -> Result<(), Failure> {
     let outputs = &arguments.outputs;
     if arguments.files.len() > 1 || outputs.csv_intervals.is_some() || outputs.hlog.is_some() {
         let remedy = "name it alone, without --csv-intervals and --hlog";
@@ -143,8 +137,7 @@ fn experiment<F: Found>(
     if outcome.found.is_empty() {
         return Err(empty(name));
     }
-    outputs.files.deliver(&outcome)?;
-    Ok(ExitCode::SUCCESS)
+    outputs.files.deliver(&outcome)
 }
 
 fn empty(name: &str) -> Failure {

@@ -1,7 +1,6 @@
 //! `kontiki-load run`: the workload of a file.
 
 use std::path::PathBuf;
-use std::process::ExitCode;
 
 use super::load::LoadArguments;
 use crate::flags::Failure;
@@ -29,7 +28,7 @@ pub(super) struct FileArguments {
     prefix: String,
 }
 
-pub(super) fn run(mut arguments: LoadArguments<FileArguments>) -> Result<ExitCode, Failure> {
+pub(super) fn run(mut arguments: LoadArguments<FileArguments>) -> Result<(), Failure> {
     let own = &arguments.of_workload;
     let workload = file::read(
         &own.file,

@@ -14,9 +14,10 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, waitid};
 
 use super::proxy::Proxies;
 use super::{
-    AGREE_TIME_MAX, Cluster, ClusterError, ClusterStatus, MEMBERS_MAX, MemberStatus,
-    STATUS_TIME_MAX, STOP_TIME_MAX, TRANSFER_TIME_MAX, system,
+    AGREE_TIME_MAX, Cluster, ClusterStatus, MEMBERS_MAX, MemberStatus, STATUS_TIME_MAX,
+    STOP_TIME_MAX, TRANSFER_TIME_MAX, system,
 };
+use crate::flags::Failure;
 
 /// Interval of status requests while waiting.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -39,12 +40,12 @@ impl Cluster {
     }
 
     /// Waits until all members agree on a leader, and returns their status.
-    pub fn wait_agreed(&self) -> Result<ClusterStatus, ClusterError> {
+    pub fn wait_agreed(&self) -> Result<ClusterStatus, Failure> {
         wait_agreed(|| self.status())
     }
 
     /// Waits until all members have the same leader and revision. Only without load.
-    pub fn wait_level(&self, time_max: Duration) -> Result<ClusterStatus, ClusterError> {
+    pub fn wait_level(&self, time_max: Duration) -> Result<ClusterStatus, Failure> {
         let level = |status: &ClusterStatus| status.agreed() && status.level();
         wait(
             || self.status(),
@@ -57,7 +58,7 @@ impl Cluster {
     /// Moves leadership to the member that shares its CPU with the fewest others, and waits until all members know it.
     /// Otherwise the result of an election would decide about the figures: a leader is faster alone on its CPU. The new
     /// leader may hand leadership back, so the request is repeated until `stop` or [`AGREE_TIME_MAX`].
-    pub fn seat_leader(&self, stop: &AtomicBool) -> Result<(), ClusterError> {
+    pub fn seat_leader(&self, stop: &AtomicBool) -> Result<(), Failure> {
         let member = quietest(&self.cpus());
         let start = Instant::now();
         while !stop.load(Ordering::Relaxed) {
@@ -83,7 +84,8 @@ impl Cluster {
                     Ok(MoveLeaderResponse { .. }) => "it lost leadership again".to_owned(),
                     Err(error) => error.to_string(),
                 };
-                return Err(ClusterError::NotSeated { member, cause });
+                let number = member + 1;
+                return Err(format!("cannot move leadership to member {number}: {cause}").into());
             }
             std::thread::sleep(POLL_INTERVAL);
         }
@@ -92,16 +94,13 @@ impl Cluster {
 
     /// Returns the process of a member. After a signal that ends it, call [`Cluster::wait_ended`] before
     /// [`Cluster::heal`].
-    pub fn server(&self, member: usize) -> Result<&Server, ClusterError> {
+    pub fn server(&self, member: usize) -> Result<&Server, Failure> {
         let server = self.members.servers[member].as_ref();
-        server.ok_or(ClusterError::State {
-            member,
-            state: "not running",
-        })
+        server.ok_or_else(|| format!("member {} is not running", member + 1).into())
     }
 
     /// Waits for the end of a member after a signal.
-    pub fn wait_ended(&mut self, member: usize) -> Result<(), ClusterError> {
+    pub fn wait_ended(&mut self, member: usize) -> Result<(), Failure> {
         if let Some(server) = self.members.servers[member].take() {
             let ended = server.wait(STOP_TIME_MAX);
             ended.map_err(system(format!("member {}", member + 1)))?;
@@ -110,31 +109,30 @@ impl Cluster {
     }
 
     /// Waits until all threads of a member have stopped after SIGSTOP, or until it has exited.
-    pub fn wait_stopped(&self, member: usize) -> Result<(), ClusterError> {
+    pub fn wait_stopped(&self, member: usize) -> Result<(), Failure> {
         let pid =
             Pid::from_raw(self.server(member)?.pid().cast_signed()).expect("a child has an id");
         let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
         let stopped = waitid(WaitId::Pid(pid), options).map_err(io::Error::from);
-        stopped
-            .map(drop)
-            .map_err(system(format!("member {}", member + 1)))
+        stopped.map_err(system(format!("member {}", member + 1)))?;
+        Ok(())
     }
 
     /// Drops all traffic between a member and the others. Clients still reach it. Needs `ClusterOptions::proxied`.
-    pub fn isolate(&self, member: usize) -> Result<(), ClusterError> {
+    pub fn isolate(&self, member: usize) -> Result<(), Failure> {
         self.proxies_of(member)?.cut(member, true);
         Ok(())
     }
 
     /// Delays all traffic between a member and the others, in each direction. Traffic of clients is not delayed. Needs
     /// `ClusterOptions::proxied`.
-    pub fn delay(&self, member: usize, delay: Duration) -> Result<(), ClusterError> {
+    pub fn delay(&self, member: usize, delay: Duration) -> Result<(), Failure> {
         self.proxies_of(member)?.delay(member, delay);
         Ok(())
     }
 
     /// Ends all faults of a member, and restarts it with its data if it has ended.
-    pub fn heal(&mut self, member: usize) -> Result<(), ClusterError> {
+    pub fn heal(&mut self, member: usize) -> Result<(), Failure> {
         if let Some(proxies) = &self.proxies {
             proxies.cut(member, false);
             proxies.delay(member, Duration::ZERO);
@@ -146,7 +144,7 @@ impl Cluster {
     }
 
     /// Copies the log of each member to `directory`.
-    pub fn copy_logs(&self, directory: &Path) -> Result<(), ClusterError> {
+    pub fn copy_logs(&self, directory: &Path) -> Result<(), Failure> {
         for member in &self.members.options {
             let to = directory.join(format!("{}.log", member.name));
             std::fs::copy(&member.log, &to).map_err(system(to.display()))?;
@@ -155,11 +153,11 @@ impl Cluster {
     }
 
     /// Returns the number of lines with one of `texts` in each member's log.
-    pub fn lines_in_logs(&self, texts: &[&str]) -> Result<Vec<u64>, ClusterError> {
+    pub fn lines_in_logs(&self, texts: &[&str]) -> Result<Vec<u64>, Failure> {
         let count = |member: &ServerOptions| {
             let counted =
                 File::open(&member.log).and_then(|log| lines_with(BufReader::new(log), texts));
-            counted.map_err(system(member.log.display()))
+            Ok(counted.map_err(system(member.log.display()))?)
         };
         self.members.options.iter().map(count).collect()
     }
@@ -170,7 +168,7 @@ impl Cluster {
     }
 
     /// Removes the copied logs of an earlier run, of any number of members.
-    pub fn remove_logs(directory: &Path) -> Result<(), ClusterError> {
+    pub fn remove_logs(directory: &Path) -> Result<(), Failure> {
         for name in Cluster::log_names() {
             let log = directory.join(name);
             match std::fs::remove_file(&log) {
@@ -181,17 +179,14 @@ impl Cluster {
         Ok(())
     }
 
-    fn proxies_of(&self, member: usize) -> Result<&Proxies, ClusterError> {
-        let state = "not behind a proxy";
+    fn proxies_of(&self, member: usize) -> Result<&Proxies, Failure> {
         let proxies = self.proxies.as_ref();
-        proxies.ok_or(ClusterError::State { member, state })
+        proxies.ok_or_else(|| format!("member {} is not behind a proxy", member + 1).into())
     }
 }
 
 /// Requests the status until all members agree on a leader.
-pub(crate) fn wait_agreed(
-    request: impl Fn() -> ClusterStatus,
-) -> Result<ClusterStatus, ClusterError> {
+pub(crate) fn wait_agreed(request: impl Fn() -> ClusterStatus) -> Result<ClusterStatus, Failure> {
     wait(
         request,
         "all members to agree on a leader",
@@ -205,7 +200,7 @@ fn wait(
     what: &'static str,
     time_max: Duration,
     done: fn(&ClusterStatus) -> bool,
-) -> Result<ClusterStatus, ClusterError> {
+) -> Result<ClusterStatus, Failure> {
     let start = Instant::now();
     loop {
         let status = request();
@@ -213,7 +208,7 @@ fn wait(
             return Ok(status);
         }
         if start.elapsed() > time_max {
-            return Err(ClusterError::Timeout { what, status });
+            return Err(format!("timed out waiting for {what}; last status: {status:?}").into());
         }
         std::thread::sleep(POLL_INTERVAL);
     }

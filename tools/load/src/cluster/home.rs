@@ -5,29 +5,28 @@ use std::path::Path;
 use rustix::fs::statfs;
 use tempfile::TempDir;
 
-use super::{ClusterError, system};
+use super::system;
+use crate::flags::Failure;
 
 /// File systems in memory, by their number in statfs(2).
 const IN_MEMORY: [(i64, &str); 2] = [(0x0102_1994, "tmpfs"), (0x8584_58f6, "ramfs")];
 
 /// Creates a new directory in `data_dir`.
-pub(super) fn prepare(data_dir: &Path) -> Result<TempDir, ClusterError> {
+pub(super) fn prepare(data_dir: &Path) -> Result<TempDir, Failure> {
     let shown = data_dir.display();
     std::fs::create_dir_all(data_dir).map_err(system(&shown))?;
     let found = statfs(data_dir).map_err(|error| system(&shown)(error.into()))?;
     refuse_memory(data_dir, found.f_type)?;
-    tempfile::Builder::new()
-        .prefix("cluster-")
-        .tempdir_in(data_dir)
-        .map_err(system(&shown))
+    let home = TempDir::with_prefix_in("cluster-", data_dir);
+    Ok(home.map_err(system(&shown))?)
 }
 
-fn refuse_memory(path: &Path, number: i64) -> Result<(), ClusterError> {
+fn refuse_memory(path: &Path, number: i64) -> Result<(), String> {
     match IN_MEMORY.iter().find(|(known, _)| *known == number) {
-        Some((_, file_system)) => Err(ClusterError::InMemory {
-            path: path.display().to_string(),
-            file_system,
-        }),
+        Some((_, file_system)) => Err(format!(
+            "{} is on {file_system}, where a sync costs nothing and all figures would be wrong; name a directory on a disk with --data-dir",
+            path.display()
+        )),
         None => Ok(()),
     }
 }

@@ -16,13 +16,12 @@ pub(crate) use control::wait_agreed;
 pub use kontiki_harness::cluster::{ClusterStatus, MemberStatus};
 pub use program::{Kind, Program};
 pub use start::{ClusterOptions, Placement, Servers, Settings, Timing};
-pub use throttle::{Held, NoThrottle, SyncThrottle};
+pub use throttle::{Held, SyncThrottle};
 
 use std::io;
 use std::time::Duration;
 
 use kontiki_harness::cluster::Members;
-use thiserror::Error;
 
 use proxy::Proxies;
 
@@ -38,42 +37,6 @@ pub const STATUS_TIME_MAX: Duration = Duration::from_secs(1);
 pub const TRANSFER_TIME_MAX: Duration = Duration::from_secs(10);
 /// Longest time until a member ends after SIGTERM.
 pub const STOP_TIME_MAX: Duration = Duration::from_secs(30);
-
-#[derive(Debug, Error)]
-pub enum ClusterError {
-    #[error("cannot run {kind} at {path}: {hint}")]
-    NoProgram {
-        kind: Kind,
-        path: String,
-        hint: &'static str,
-    },
-    #[error(
-        "{path} is on {file_system}, where a sync costs nothing and all figures would be wrong; name a directory on a disk with --data-dir"
-    )]
-    InMemory {
-        path: String,
-        file_system: &'static str,
-    },
-    /// Error of the system.
-    #[error("{what}: {error}")]
-    System { what: String, error: io::Error },
-    #[error("{program} does not start as one of {members} members: {cause}")]
-    Start {
-        program: String,
-        members: usize,
-        /// Last lines of its log.
-        cause: String,
-    },
-    #[error("timed out waiting for {what}; last status: {status:?}")]
-    Timeout {
-        what: &'static str,
-        status: ClusterStatus,
-    },
-    #[error("cannot move leadership to member {}: {cause}", .member + 1)]
-    NotSeated { member: usize, cause: String },
-    #[error("member {} is {state}", .member + 1)]
-    State { member: usize, state: &'static str },
-}
 
 /// Running cluster. Dropping it kills the members and removes their data.
 #[derive(Debug)]
@@ -114,7 +77,6 @@ impl Cluster {
 }
 
 /// Converts an error of the system; `what` is the action that failed.
-pub(crate) fn system(what: impl std::fmt::Display) -> impl FnOnce(io::Error) -> ClusterError {
-    let what = what.to_string();
-    |error| ClusterError::System { what, error }
+pub(crate) fn system(what: impl std::fmt::Display) -> impl FnOnce(io::Error) -> String {
+    move |error| format!("{what}: {error}")
 }

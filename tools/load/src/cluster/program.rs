@@ -4,8 +4,6 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::ClusterError;
-
 /// Environment variable with the path of etcd, common to all tests.
 const ETCD_VARIABLE: &str = "ETCD_BIN";
 /// Paths of the etcds of `tools/fetch-etcd`, from the directory of this program: the newest release, then Debian's.
@@ -37,7 +35,7 @@ pub struct Program {
 
 impl Program {
     /// Finds a program at `given`, or else at its usual place.
-    pub fn find(kind: Kind, given: Option<&Path>) -> Result<Program, ClusterError> {
+    pub fn find(kind: Kind, given: Option<&Path>) -> Result<Program, String> {
         let (usual, hint) = match kind {
             Kind::Kontiki => (
                 built_or_installed(kind, &["kontiki"]),
@@ -53,22 +51,15 @@ impl Program {
         let output = Command::new(&path).arg("--version").output().ok();
         let output = output.filter(|output| output.status.success());
         let said = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
+        let error = |hint| format!("cannot run {kind} at {}: {hint}", path.display());
+        let said = said.ok_or_else(|| error(hint))?;
         // The release archive installs Kontiki under the name etcd too.
-        if kind == Kind::Etcd
-            && said
-                .as_ref()
-                .is_some_and(|said| said.contains("\nkontiki "))
-        {
-            let (path, hint) = (
-                path.display().to_string(),
+        if kind == Kind::Etcd && said.contains("\nkontiki ") {
+            return Err(error(
                 "that is a link to kontiki; name a real etcd with --etcd, or use compare --other-kontiki",
-            );
-            return Err(ClusterError::NoProgram { kind, path, hint });
+            ));
         }
-        let Some(version) = said.and_then(|said| version_of(&said)) else {
-            let path = path.display().to_string();
-            return Err(ClusterError::NoProgram { kind, path, hint });
-        };
+        let version = version_of(&said).ok_or_else(|| error(hint))?;
         Ok(Program {
             kind,
             path,

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::program::beside_this_executable;
 use super::proxy::Proxies;
-use super::{Cluster, ClusterError, Kind, Program, home, system, tls};
-use crate::flags::duration;
+use super::{Cluster, Kind, Program, home, system, tls};
+use crate::flags::{Failure, duration};
 use crate::measure::cpu::bind_to_cpu;
 use crate::wire::Access;
 
@@ -93,7 +93,7 @@ pub struct Servers {
 
 impl Servers {
     /// Finds the program, and returns the options of its cluster. `flags` are separated by blanks.
-    pub fn options(&self, kind: Kind, flags: &str) -> Result<ClusterOptions, ClusterError> {
+    pub fn options(&self, kind: Kind, flags: &str) -> Result<ClusterOptions, Failure> {
         let given = match kind {
             Kind::Kontiki => &self.kontiki,
             Kind::Etcd => &self.etcd,
@@ -141,7 +141,7 @@ pub struct ClusterOptions {
 impl Cluster {
     /// Starts all members on new directories, and waits until they agree on a leader. After an error no member runs.
     /// All members end with the calling thread at the latest, even if this program is killed.
-    pub fn start(options: &ClusterOptions) -> Result<Cluster, ClusterError> {
+    pub fn start(options: &ClusterOptions) -> Result<Cluster, Failure> {
         let mut members = prepare(options)?;
         let access = match options.has_tls {
             true => tls::prepare(&mut members).map_err(system("preparing TLS"))?,
@@ -166,17 +166,17 @@ impl Cluster {
     }
 
     /// Starts all members that do not run, with their data.
-    pub(super) fn start_missing(&mut self) -> Result<(), ClusterError> {
+    pub(super) fn start_missing(&mut self) -> Result<(), Failure> {
         let started = self.members.start_missing();
         if let Some(proxies) = &self.proxies {
             for (member, server) in self.members.servers.iter().enumerate() {
                 proxies.set_pid(member, server.as_ref().map(Server::pid));
             }
         }
-        started.map_err(|error| ClusterError::Start {
-            program: self.program.to_string(),
-            members: self.size(),
-            cause: last_lines(&error.to_string()),
+        started.map_err(|error| {
+            let (program, members) = (&self.program, self.size());
+            let cause = last_lines(&error.to_string());
+            format!("{program} does not start as one of {members} members: {cause}").into()
         })
     }
 }
@@ -196,7 +196,7 @@ fn default_data_dir() -> PathBuf {
 }
 
 /// Chooses directories, ports, CPUs and flags of all members.
-fn prepare(options: &ClusterOptions) -> Result<Members, ClusterError> {
+fn prepare(options: &ClusterOptions) -> Result<Members, Failure> {
     let home = home::prepare(&options.data_dir)?;
     let members = Members::prepare(&options.program.path, home, options.members);
     let mut members = members.map_err(system("preparing the members"))?;

@@ -15,9 +15,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use kontiki_client::mounts;
-use thiserror::Error;
 
-use super::{ClusterError, system};
+use super::system;
 
 /// Mount point of the block I/O controller.
 const MOUNTED: &str = "/sys/fs/cgroup/blkio";
@@ -38,31 +37,10 @@ const REMOVE_ATTEMPTS_MAX: usize = 50;
 const REMOVE_PAUSE: Duration = Duration::from_millis(20);
 /// Action that fails if the kernel does not move a process.
 const HOLDING: &str = "slowing the syncs of a member";
+const MEASURING: &str = "measuring a sync";
 /// Shell script that waits for the end of its standard input, and then removes the group.
 const JANITOR: &str = "read -r nothing; for attempt in $(seq 600); do [ -d \"$1\" ] || exit 0; \
                        rmdir \"$1\" 2>/dev/null || sleep 0.1; done";
-
-/// Reason why syncs cannot be slowed on this machine.
-#[derive(Debug, Error)]
-pub enum NoThrottle {
-    /// Missing controller, or no right to use it.
-    #[error("cannot use the blkio control group {path}: {error}; this needs root and cgroup v1")]
-    Group { path: String, error: io::Error },
-    /// Data that is not on a block device.
-    #[error("{path} is not on a block device that the kernel can throttle")]
-    NoDevice { path: String },
-    /// Group without effect.
-    #[error("throttling has no effect: a sync takes {took:?} instead of {wanted:?}")]
-    NoEffect {
-        /// Requested duration of a sync.
-        wanted: Duration,
-        /// Measured duration of a sync.
-        took: Duration,
-    },
-    /// Failed measurement.
-    #[error("measuring a sync: {0}")]
-    Measure(io::Error),
-}
 
 /// Control group with slow syncs. Dropping it releases its processes and removes the group.
 #[derive(Debug)]
@@ -84,14 +62,14 @@ pub struct Held {
 
 impl Held {
     /// Returns the process to its original group.
-    pub fn release(self) -> Result<(), ClusterError> {
+    pub fn release(self) -> Result<(), String> {
         fs::write(self.home.join(PROCESSES), self.pid.to_string()).map_err(system(HOLDING))
     }
 }
 
 impl SyncThrottle {
     /// Creates a group in which a sync on the disk of `data_dir` takes about `sync_time`.
-    pub fn new(data_dir: &Path, sync_time: Duration) -> Result<SyncThrottle, NoThrottle> {
+    pub fn new(data_dir: &Path, sync_time: Duration) -> Result<SyncThrottle, String> {
         let device = device_of(data_dir)?;
         let home = group_of(std::process::id()).map_err(no_group(Path::new(MOUNTED)))?;
         remove_left(&home);
@@ -104,15 +82,14 @@ impl SyncThrottle {
         };
         fs::create_dir(&throttle.group).map_err(no_group(&throttle.group))?;
         throttle.limit(&device, MEASURED_WRITES_PER_SECOND)?;
-        let took = throttle.measure(data_dir).map_err(NoThrottle::Measure)?;
+        let took = throttle.measure(data_dir).map_err(system(MEASURING))?;
         let per_second = writes_per_second(took, sync_time);
         throttle.limit(&device, per_second)?;
-        let took = throttle.measure(data_dir).map_err(NoThrottle::Measure)?;
+        let took = throttle.measure(data_dir).map_err(system(MEASURING))?;
         if took < sync_time / 2 {
-            return Err(NoThrottle::NoEffect {
-                wanted: sync_time,
-                took,
-            });
+            return Err(format!(
+                "throttling has no effect: a sync takes {took:?} instead of {sync_time:?}"
+            ));
         }
         throttle.sync_time = took;
         Ok(throttle)
@@ -124,13 +101,13 @@ impl SyncThrottle {
     }
 
     /// Moves a process with all its threads into the group.
-    pub fn hold(&self, pid: u32) -> Result<Held, ClusterError> {
+    pub fn hold(&self, pid: u32) -> Result<Held, String> {
         let home = group_of(pid).map_err(system(HOLDING))?;
         fs::write(self.group.join(PROCESSES), pid.to_string()).map_err(system(HOLDING))?;
         Ok(Held { pid, home })
     }
 
-    fn limit(&self, device: &str, per_second: u64) -> Result<(), NoThrottle> {
+    fn limit(&self, device: &str, per_second: u64) -> Result<(), String> {
         let file = self.group.join(LIMIT);
         fs::write(&file, format!("{device} {per_second}")).map_err(no_group(&file))
     }
@@ -227,9 +204,9 @@ fn place(groups: &str, table: &str) -> Option<PathBuf> {
     Some(Path::new(MOUNTED).join(below))
 }
 
-fn no_group(path: &Path) -> impl FnOnce(io::Error) -> NoThrottle {
-    let path = path.display().to_string();
-    |error| NoThrottle::Group { path, error }
+fn no_group(path: &Path) -> impl FnOnce(io::Error) -> String {
+    let what = format!("cannot use the blkio control group {}", path.display());
+    move |error| format!("{what}: {error}; this needs root and cgroup v1")
 }
 
 fn measure_syncs(file: &File) -> io::Result<Duration> {
@@ -253,11 +230,10 @@ fn writes_per_second(took: Duration, wanted: Duration) -> u64 {
 }
 
 /// Returns the disk of a directory as `MAJOR:MINOR`. Only whole disks have limits.
-fn device_of(path: &Path) -> Result<String, NoThrottle> {
-    let none = || NoThrottle::NoDevice {
-        path: path.display().to_string(),
-    };
-    let device = fs::metadata(path).map_err(NoThrottle::Measure)?.dev();
+fn device_of(path: &Path) -> Result<String, String> {
+    let shown = path.display();
+    let none = || format!("{shown} is not on a block device that the kernel can throttle");
+    let device = fs::metadata(path).map_err(system(MEASURING))?.dev();
     let number = format!(
         "{}:{}",
         rustix::fs::major(device),

@@ -16,19 +16,19 @@ mod watch_memory;
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use clap::builder::ArgPredicate;
 use thiserror::Error;
 
-use crate::cluster::{ClusterError, ClusterOptions, Kind, MEMBERS_MAX, Program, Servers};
+use crate::cluster::{ClusterOptions, Kind, MEMBERS_MAX, Program, Servers};
+use crate::experiment::check_stop;
 use crate::flags::{Failure, at_least, duration, within};
 use crate::output::note;
 use crate::progress::Progress;
 use crate::report::pairs::median;
 use crate::result::{Pairing, RunResult, busy_warning};
-use crate::run::RunError;
 
 use point::{
     Connections, Data, IDLE_CLIENTS_MAX, IN_FLIGHT_MAX, Measure, Operation, Pace, Point, Rate,
@@ -152,7 +152,7 @@ impl Spec {
         Ok([ours, theirs])
     }
 
-    fn options(&self, kind: Kind) -> Result<ClusterOptions, ClusterError> {
+    fn options(&self, kind: Kind) -> Result<ClusterOptions, Failure> {
         let flags = match kind {
             Kind::Kontiki => &self.kontiki_flags,
             Kind::Etcd => &self.etcd_flags,
@@ -212,17 +212,8 @@ impl Spec {
 /// Reason of a failed run, or of an early end.
 #[derive(Debug, Error)]
 pub enum CompareError {
-    #[error(transparent)]
-    Cluster(#[from] ClusterError),
-    #[error("{side}: {error}")]
-    Run { side: String, error: RunError },
-    /// The server lacks the operation, so its other runs are skipped.
-    #[error("{side} does not support {operation}: {why}")]
-    Unserved {
-        side: String,
-        operation: String,
-        why: String,
-    },
+    #[error("{0}")]
+    Other(#[from] Failure),
     /// A run ended early, or had wrong or missing responses.
     #[error("{side}, {point}: {why}")]
     Marred {
@@ -232,8 +223,6 @@ pub enum CompareError {
     },
     #[error("CPU time: {0}")]
     Cpu(#[from] std::io::Error),
-    #[error("interrupted")]
-    Interrupted,
 }
 
 /// Result of a comparison.
@@ -413,9 +402,7 @@ fn run_all(
     for point in spec.points() {
         let planned = spec.planned(&point);
         for (pair, index) in (0..spec.pairs).flat_map(|pair| [(pair, 0), (pair, 1)]) {
-            if stop.load(Ordering::Relaxed) {
-                return Err(CompareError::Interrupted);
-            }
+            check_stop(stop)?;
             let operation = point.operation();
             if operation.is_some_and(|operation| unserved.contains(&operation)) {
                 progress.skip(1, planned);
@@ -435,12 +422,9 @@ fn run_all(
             {
                 progress.skip(1, planned);
                 unserved.push(operation);
-                let operation = operation.name().to_owned();
-                outcome.failed.push(CompareError::Unserved {
-                    side,
-                    operation,
-                    why,
-                });
+                // The other runs of this operation are skipped.
+                let error = format!("{side} does not support {}: {why}", operation.name());
+                outcome.failed.push(CompareError::Other(error.into()));
                 continue;
             }
             progress.step(planned, progress_line(&result));
@@ -481,6 +465,8 @@ fn progress_line(result: &RunResult) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::Ordering;
+
     use super::*;
 
     fn program(kind: Kind, path: &str) -> Program {

@@ -135,9 +135,9 @@ impl Fresh<'_> {
     }
 
     fn load(&self, load: &Load) -> Result<RunResult, CompareError> {
-        let side = self.side.pairing.side.clone();
+        let side = &self.side.pairing.side;
         run::run(&self.plan(load), self.side.stop)
-            .map_err(|error| CompareError::Run { side, error })
+            .map_err(|error| CompareError::Other(format!("{side}: {error}").into()))
     }
 
     pub(super) fn plan(&self, load: &Load) -> RunSpec {

@@ -10,7 +10,7 @@ use super::load::Load;
 use super::point::{Connections, Pace, Point, SteadyLoad};
 use super::side::Fresh;
 use crate::cluster::{Cluster, Kind};
-use crate::flags::{at_least, check_rate, duration};
+use crate::flags::{check_compact_every, check_rate, duration};
 use crate::measure::cpu::CpuTime;
 use crate::output::note;
 use crate::report::pairs::distinct;
@@ -70,11 +70,7 @@ impl SteadyFlags {
     }
 
     pub(super) fn check(&self) -> Result<(), String> {
-        at_least(
-            "--compact-every",
-            self.compact_every,
-            Duration::from_millis(100),
-        )?;
+        check_compact_every(self.compact_every)?;
         match self.rate {
             Some(_) if !self.steady.contains(&Level::Half) => {
                 Err("--rate needs --steady half".to_owned())

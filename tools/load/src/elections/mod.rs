@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::{Cluster, ClusterOptions, Timing};
 use crate::experiment::{Experiment, Found, Setup};
-use crate::flags::{Failure, at_least, duration, within};
+use crate::flags::{Failure, check_compact_every, duration, within};
 use crate::output::note;
 use crate::progress::time_left;
 use crate::report::{Block, Facts, Report};
@@ -187,11 +187,7 @@ impl Experiment for Spec {
             self.duration,
             Duration::from_micros(1)..=DURATION_MAX,
         )?;
-        at_least(
-            "--compact-every",
-            self.compact_every,
-            Duration::from_millis(100),
-        )?;
+        check_compact_every(self.compact_every)?;
         let settings = self.timing.settings();
         if settings.is_some_and(|both| both.heartbeat_ms.min(both.election_ms) == 0) {
             return Err("--heartbeat and --election must be at least 1ms".into());
@@ -225,7 +221,7 @@ impl Experiment for Spec {
             cluster.copy_logs(directory)?;
         }
         loaded?;
-        Ok(after.map(drop)?)
+        after.map(drop)
     }
 
     fn describe(&self, _: &Elections, parameters: &mut Facts) {

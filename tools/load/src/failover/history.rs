@@ -92,7 +92,7 @@ pub(super) fn run_recorded(
     if ended.is_err() || cell.violations() > 0 || cell.gaps().next().is_some() {
         let copied = trials.cluster.local()?.copy_logs(directory);
         // The first error is the most important one.
-        return ended.and(copied.map_err(Failure::from));
+        return ended.and(copied);
     }
     ended
 }

@@ -5,7 +5,7 @@ use rustix::process::Signal;
 use super::probe::Probed;
 use super::running::{Guard, Running};
 use super::{Fault, PREFIX};
-use crate::cluster::{Cluster, ClusterError, ClusterOptions, ClusterStatus, Settings};
+use crate::cluster::{Cluster, ClusterOptions, ClusterStatus, Settings};
 use crate::flags::Failure;
 
 /// Origin of a cluster for each pair of settings.
@@ -73,7 +73,7 @@ impl Subject<'_> {
         }
     }
 
-    pub(super) fn wait_agreed(&self) -> Result<ClusterStatus, ClusterError> {
+    pub(super) fn wait_agreed(&self) -> Result<ClusterStatus, Failure> {
         match self {
             Subject::Local(cluster) => cluster.wait_agreed(),
             Subject::Running(running, _) => running.wait_agreed(),
@@ -122,7 +122,7 @@ impl Subject<'_> {
 
     pub(super) fn heal(&mut self, member: usize) -> Result<(), Failure> {
         match self {
-            Subject::Local(cluster) => Ok(cluster.heal(member)?),
+            Subject::Local(cluster) => cluster.heal(member),
             Subject::Running(_, guard) => guard.take().map_or(Ok(()), Guard::end),
         }
     }

@@ -12,7 +12,6 @@ use hdrhistogram::Histogram;
 use hdrhistogram::serialization::{Deserializer as HistogramReader, Serializer as _, V2Serializer};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use thiserror::Error;
 
 /// Ten minutes. Longer latencies are recorded as this.
 pub const LATENCY_NS_MAX: u64 = 600_000_000_000;
@@ -65,23 +64,6 @@ pub struct Summary {
     pub p99_ns: u64,
     pub p999_ns: u64,
     pub max_ns: u64,
-}
-
-/// Error in the encoding of a histogram.
-#[derive(Debug, Error)]
-pub enum PackedError {
-    /// Not base64.
-    #[error("not base64: {0}")]
-    Base64(base64::DecodeError),
-    /// Too short, or with a wrong length.
-    #[error("cut short or too long")]
-    Length,
-    /// Another encoding, range or precision.
-    #[error("not a histogram of 1 ns to 10 min with 3 digits")]
-    Range,
-    /// Impossible counts.
-    #[error("damaged counts")]
-    Counts,
 }
 
 impl Latency {
@@ -211,8 +193,10 @@ impl Packed {
     }
 
     /// Decodes text from a file.
-    pub fn from_base64(text: &str) -> Result<Packed, PackedError> {
-        let encoded = BASE64.decode(text).map_err(PackedError::Base64)?;
+    pub fn from_base64(text: &str) -> Result<Packed, String> {
+        let encoded = BASE64
+            .decode(text)
+            .map_err(|error| format!("not base64: {error}"))?;
         Ok(decode(&encoded)?.pack())
     }
 }
@@ -224,10 +208,9 @@ impl fmt::Debug for Packed {
 }
 
 /// Checks the header before decoding, because the decoder allocates as much as the header says.
-fn decode(encoded: &[u8]) -> Result<Latency, PackedError> {
-    let (header, payload) = encoded
-        .split_at_checked(HEADER_BYTES)
-        .ok_or(PackedError::Length)?;
+fn decode(encoded: &[u8]) -> Result<Latency, &'static str> {
+    const WRONG_LENGTH: &str = "cut short or too long";
+    let (header, payload) = encoded.split_at_checked(HEADER_BYTES).ok_or(WRONG_LENGTH)?;
     let u32_at = |at: usize| {
         header[at..at + 4]
             .iter()
@@ -236,15 +219,15 @@ fn decode(encoded: &[u8]) -> Result<Latency, PackedError> {
     let u64_at = |at: usize| u64::from(u32_at(at)) << 32 | u64::from(u32_at(at + 4));
     let ours = [u64::from(DIGITS), 1, LATENCY_NS_MAX];
     if u32_at(0) != V2_COOKIE || [u64::from(u32_at(12)), u64_at(16), u64_at(24)] != ours {
-        return Err(PackedError::Range);
+        return Err("not a histogram of 1 ns to 10 min with 3 digits");
     }
     if usize::try_from(u32_at(4)) != Ok(payload.len()) {
-        return Err(PackedError::Length);
+        return Err(WRONG_LENGTH);
     }
     let mut rest = encoded;
     let histogram = HistogramReader::new()
         .deserialize(&mut rest)
-        .map_err(|_| PackedError::Counts)?;
+        .map_err(|_| "damaged counts")?;
     Ok(Latency(histogram))
 }
 

@@ -65,21 +65,16 @@ impl Guard {
     /// Undoes the change.
     pub(crate) fn end(mut self) -> Result<(), Failure> {
         // `wait` closes the input.
-        match self.shell.wait()?.success() {
-            true => Ok(()),
-            false => Err(format!("cannot undo {}; do that by hand", self.what).into()),
-        }
+        let is_undone = self.shell.wait()?.success();
+        is_undone.ok_or_else(|| format!("cannot undo {}; do that by hand", self.what).into())
     }
 
     fn wait_for(&mut self, mark: &str) -> Result<(), Failure> {
         // A login shell may print lines of its own.
         let mut lines = (&mut self.output).split(b'\n').map_while(Result::ok);
-        match lines.any(|line| line.ends_with(mark.as_bytes())) {
-            true => Ok(()),
-            false => {
-                Err(format!("the command for {} failed; see its output above", self.what).into())
-            }
-        }
+        let what = &self.what;
+        (lines.any(|line| line.ends_with(mark.as_bytes())))
+            .ok_or_else(|| format!("the command for {what} failed; see its output above").into())
     }
 }
 

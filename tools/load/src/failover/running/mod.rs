@@ -19,7 +19,7 @@ use rustix::process::{Signal, set_parent_process_death_signal};
 use super::probe::Probed;
 use super::subject::Source;
 use super::{Failovers, Fault, Spec, sweep};
-use crate::cluster::{self, ClusterError, ClusterStatus, MemberStatus};
+use crate::cluster::{self, ClusterStatus, MemberStatus};
 use crate::connect::ConnectFlags;
 use crate::experiment::{Found as _, Outcome};
 use crate::flags::{Failure, confirm};
@@ -160,7 +160,7 @@ impl<'a> Running<'a> {
         self.survey.up.iter().map(probed).collect()
     }
 
-    pub(super) fn wait_agreed(&self) -> Result<ClusterStatus, ClusterError> {
+    pub(super) fn wait_agreed(&self) -> Result<ClusterStatus, Failure> {
         let status = |member: &Reached| {
             MemberStatus::of(
                 &self
@@ -197,7 +197,7 @@ impl<'a> Running<'a> {
         Ok(())
     }
 
-    fn leader(&self) -> Result<usize, ClusterError> {
+    fn leader(&self) -> Result<usize, Failure> {
         Ok(self
             .wait_agreed()?
             .leader()
