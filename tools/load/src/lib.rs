@@ -47,4 +47,11 @@ pub mod slow;
 pub mod wire;
 pub mod workload;
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
 pub use kontiki_harness::history;
+
+/// Locks a mutex even after a panic, which leaves each state of this crate valid.
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -39,11 +39,7 @@ impl Prepared<'_> {
     /// Fails unless all members respond, under the names of the inventory.
     fn check_members(&self) -> Result<(), Failure> {
         let survey = &self.survey;
-        if let Some(why) = survey.down.first() {
-            return Err(
-                format!("{why}; a benchmark needs a cluster in which all members serve").into(),
-            );
-        }
+        survey.require_all("a benchmark needs a cluster in which all members serve")?;
         if let Some(endpoint) = survey.relay() {
             return Err(format!(
                 "{endpoint} passes requests on to another cluster; finish the migration first"

@@ -25,6 +25,7 @@ pub use self::baseline::Baseline;
 pub(crate) use self::baseline::read;
 pub use self::report::{Benchmark, Link, Preflight};
 use self::site::Site;
+use crate::cluster::usual_kontiki;
 use crate::connect::ConnectFlags;
 use crate::experiment::{Found as _, Origin, Outcome, check_stop};
 use crate::failover::{self, Restore, Running};
@@ -163,7 +164,7 @@ impl<'a> Prepared<'a> {
         let of_file =
             (spec.workload.as_ref()).map(|path| file::read(path, &prefix, 1, spec.threads));
         let of_file = of_file.transpose()?;
-        let kontiki = spec.kontiki.clone().unwrap_or_else(site::find_kontiki);
+        let kontiki = spec.kontiki.clone().unwrap_or_else(usual_kontiki);
         let site = spec
             .inventory
             .as_ref()

@@ -119,15 +119,6 @@ impl Site {
     }
 }
 
-/// Returns the path of `kontiki`: beside this program, or else in `PATH`.
-pub(super) fn find_kontiki() -> PathBuf {
-    let beside = std::env::current_exe().map(|own| own.with_file_name("kontiki"));
-    beside
-        .ok()
-        .filter(|path| path.exists())
-        .unwrap_or("kontiki".into())
-}
-
 /// Runs a command of `kontiki` that prints JSON.
 pub(super) fn json_of<T: serde::de::DeserializeOwned>(command: &mut Command) -> Result<T, String> {
     let program = command.get_program().display().to_string();

@@ -136,11 +136,7 @@ impl Against {
 /// Returns the program of a cluster, or an empty name. Fails unless all its endpoints respond.
 fn program(spec: &RunSpec) -> Result<String, RunError> {
     let mut survey = Survey::take(&spec.endpoints, &spec.access, spec.connect_timeout)?;
-    if let Some(why) = survey.down.first() {
-        return Err(RunError::Preparation(format!(
-            "{why}; a comparison needs all endpoints"
-        )));
-    }
+    (survey.require_all("a comparison needs all endpoints")).map_err(RunError::Preparation)?;
     if spec.reads_metrics {
         survey.identify(&spec.access);
     }

@@ -14,6 +14,7 @@ mod tls;
 
 pub(crate) use control::wait_agreed;
 pub use kontiki_harness::cluster::{ClusterStatus, MemberStatus};
+pub(crate) use program::usual_kontiki;
 pub use program::{Kind, Program};
 pub use start::{ClusterOptions, Placement, Servers, Settings, Timing};
 pub use throttle::{Held, SyncThrottle};

@@ -38,7 +38,7 @@ impl Program {
     pub fn find(kind: Kind, given: Option<&Path>) -> Result<Program, String> {
         let (usual, hint) = match kind {
             Kind::Kontiki => (
-                built_or_installed(kind, &["kontiki"]),
+                usual_kontiki(),
                 "build it with `cargo build --release`, or name it with --kontiki",
             ),
             Kind::Etcd => (
@@ -82,6 +82,11 @@ fn version_of(text: &str) -> Option<String> {
         Some(commit) if text.starts_with("kontiki ") => format!("{number}+{commit}"),
         _ => number.to_owned(),
     })
+}
+
+/// Returns the path of `kontiki`: beside this program, or else in `PATH`.
+pub(crate) fn usual_kontiki() -> PathBuf {
+    built_or_installed(Kind::Kontiki, &["kontiki"])
 }
 
 /// Returns the first of these paths beside this executable that exists, or else the name to search in `PATH`.

@@ -6,10 +6,10 @@
 //! packet and the sender repeated them: no connection is closed and no byte is lost. Delayed bytes do not wait for each
 //! other. One thread runs all proxies.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::io;
 use std::net::{SocketAddr, TcpListener as StdListener};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -23,6 +23,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
+use crate::locked;
+
 /// Size of one read.
 const BUFFER_BYTES: usize = 64 * 1024;
 /// Limit of delayed bytes in one direction of a connection. Enough for 80 MB/s at 100 ms.
@@ -33,14 +35,9 @@ const CONNECTIONS_MAX: usize = 1_024;
 /// Proxies of a cluster. Dropping them closes all connections.
 #[derive(Debug)]
 pub(super) struct Proxies {
-    shared: Arc<Shared>,
+    shared: Arc<Mutex<State>>,
     end: watch::Sender<bool>,
     thread: Option<JoinHandle<()>>,
-}
-
-#[derive(Debug)]
-struct Shared {
-    state: Mutex<State>,
 }
 
 /// Current faults and connections.
@@ -51,9 +48,8 @@ struct State {
     cut: Vec<bool>,
     /// Delay of each member's traffic, in each direction.
     delays: Vec<Duration>,
-    /// Open connections by number, at most [`CONNECTIONS_MAX`].
-    connections: BTreeMap<u64, Connection>,
-    next_connection: u64,
+    /// At most [`CONNECTIONS_MAX`]. A closed one stays until the next change.
+    connections: Vec<Connection>,
 }
 
 /// Connection between two members.
@@ -90,15 +86,12 @@ impl Proxies {
                 SocketAddr::from(([127, 0, 0, 1], member.peer_port)),
             ));
         }
-        let shared = Arc::new(Shared {
-            state: Mutex::new(State {
-                pids: vec![None; members.len()],
-                cut: vec![false; members.len()],
-                delays: vec![Duration::ZERO; members.len()],
-                connections: BTreeMap::new(),
-                next_connection: 0,
-            }),
-        });
+        let shared = Arc::new(Mutex::new(State {
+            pids: vec![None; members.len()],
+            cut: vec![false; members.len()],
+            delays: vec![Duration::ZERO; members.len()],
+            connections: Vec::new(),
+        }));
         let (end, mut ended) = watch::channel(false);
         let theirs = Arc::clone(&shared);
         let thread = std::thread::Builder::new()
@@ -125,60 +118,44 @@ impl Proxies {
     }
 
     pub(super) fn set_pid(&self, member: usize, pid: Option<u32>) {
-        self.shared.state().pids[member] = pid;
+        locked(&self.shared).pids[member] = pid;
     }
 
     /// Isolates a member, or ends its isolation.
     pub(super) fn cut(&self, member: usize, cut: bool) {
-        let mut state = self.shared.state();
+        let mut state = locked(&self.shared);
         state.cut[member] = cut;
         state.tell_connections();
     }
 
     /// Delays the traffic of a member in each direction.
     pub(super) fn delay(&self, member: usize, delay: Duration) {
-        let mut state = self.shared.state();
+        let mut state = locked(&self.shared);
         state.delays[member] = delay;
         state.tell_connections();
     }
 }
 
-impl Shared {
-    fn state(&self) -> MutexGuard<'_, State> {
-        // A panic leaves a valid state.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Adds a connection, and returns its number and its fault.
-    fn opened(&self, peer: SocketAddr, to: usize) -> (u64, watch::Receiver<Passage>) {
-        let mut state = self.state();
-        let number = state.next_connection;
-        state.next_connection += 1;
-        let passage = watch::Sender::new(Passage::default());
-        let told = passage.subscribe();
-        let connection = Connection {
+impl State {
+    /// Adds a connection, and returns its fault.
+    fn opened(&mut self, peer: SocketAddr, to: usize) -> Gate {
+        let (passage, gate) = watch::channel(Passage::default());
+        self.connections.push(Connection {
             peer,
             from: None,
             to,
             passage,
-        };
-        state.connections.insert(number, connection);
-        state.tell_connections();
-        (number, told)
+        });
+        self.tell_connections();
+        gate
     }
 
-    fn closed(&self, number: u64) {
-        self.state().connections.remove(&number);
-    }
-}
-
-impl State {
     /// Finds the missing owners of connections.
     fn find_owners(&mut self) {
         // Without /proc, connections have no owner.
         let table = procfs::net::tcp().unwrap_or_default();
         let sockets: Vec<Vec<u64>> = self.pids.iter().map(|pid| sockets_of(*pid)).collect();
-        for connection in self.connections.values_mut() {
+        for connection in &mut self.connections {
             if connection.from.is_none() {
                 connection.from = owner(&table, &sockets, connection.peer);
             }
@@ -186,10 +163,11 @@ impl State {
     }
 
     fn tell_connections(&mut self) {
+        self.connections.retain(|it| !it.passage.is_closed());
         if self.cut.contains(&true) || self.delays.iter().any(|delay| !delay.is_zero()) {
             self.find_owners();
         }
-        for connection in self.connections.values() {
+        for connection in &self.connections {
             let ends = connection.from.into_iter().chain([connection.to]);
             let passage = ends.fold(Passage::default(), |passage, member| Passage {
                 waits: passage.waits || self.cut[member],
@@ -210,12 +188,12 @@ impl Drop for Proxies {
     }
 }
 
-async fn serve(listener: StdListener, address: SocketAddr, to: usize, shared: Arc<Shared>) {
+async fn serve(listener: StdListener, address: SocketAddr, to: usize, shared: Arc<Mutex<State>>) {
     let Ok(listener) = TcpListener::from_std(listener) else {
         return;
     };
     let permits = Arc::new(tokio::sync::Semaphore::new(
-        CONNECTIONS_MAX / shared.state().cut.len(),
+        CONNECTIONS_MAX / locked(&shared).cut.len(),
     ));
     loop {
         let Ok((inbound, peer)) = listener.accept().await else {
@@ -227,50 +205,34 @@ async fn serve(listener: StdListener, address: SocketAddr, to: usize, shared: Ar
         };
         let shared = Arc::clone(&shared);
         tokio::task::spawn_local(async move {
-            let (number, passage) = shared.opened(peer, to);
-            forward(inbound, address, Gate { passage }).await;
-            shared.closed(number);
+            let gate = locked(&shared).opened(peer, to);
+            // Ignore errors: the member sees a closed connection.
+            let _ = forward(inbound, address, gate).await;
             drop(permit);
         });
     }
 }
 
 /// Holds the bytes of a connection while one end is isolated.
-#[derive(Clone)]
-struct Gate {
-    passage: watch::Receiver<Passage>,
+type Gate = watch::Receiver<Passage>;
+
+async fn open(gate: &mut Gate) {
+    // The sender exists as long as the connection.
+    let _ = gate.wait_for(|passage| !passage.waits).await;
 }
 
-impl Gate {
-    async fn open(&mut self) {
-        // The sender exists as long as the connection.
-        let _ = self.passage.wait_for(|passage| !passage.waits).await;
-    }
-
-    fn delay(&self) -> Duration {
-        self.passage.borrow().delay
-    }
-}
-
-async fn forward(inbound: TcpStream, address: SocketAddr, mut gate: Gate) {
-    gate.open().await;
-    let Ok(outbound) = TcpStream::connect(address).await else {
-        return;
-    };
+async fn forward(inbound: TcpStream, address: SocketAddr, mut gate: Gate) -> io::Result<()> {
+    open(&mut gate).await;
+    let outbound = TcpStream::connect(address).await?;
     // Nagle's algorithm would delay heartbeats.
-    if inbound
-        .set_nodelay(true)
-        .and_then(|()| outbound.set_nodelay(true))
-        .is_err()
-    {
-        return;
-    }
+    inbound.set_nodelay(true)?;
+    outbound.set_nodelay(true)?;
     let (from_inbound, to_inbound) = inbound.into_split();
     let (from_outbound, to_outbound) = outbound.into_split();
     // The end of one direction ends both: members never half-close a connection.
     tokio::select! {
-        () = pump(from_inbound, to_outbound, gate.clone()) => {}
-        () = pump(from_outbound, to_inbound, gate) => {}
+        () = pump(from_inbound, to_outbound, gate.clone()) => Ok(()),
+        () = pump(from_outbound, to_inbound, gate) => Ok(()),
     }
 }
 
@@ -279,16 +241,16 @@ async fn pump(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut gate: Gate) {
     let mut line = DelayLine::default();
     let mut ended = false;
     loop {
-        gate.open().await;
+        open(&mut gate).await;
         tokio::select! {
             read = from.read(&mut buffer), if !ended && line.bytes < DELAYED_BYTES_MAX => match read {
-                Ok(count) if count > 0 => line.enter(&buffer[..count], gate.delay()),
+                Ok(count) if count > 0 => line.enter(&buffer[..count], gate.borrow().delay),
                 // The end of the connection is delayed like its bytes.
                 _ => ended = true,
             },
             () = sleep_until(line.next_due()), if !line.packets.is_empty() => {}
         }
-        gate.open().await;
+        open(&mut gate).await;
         while let Some(packet) = line.arrived(Instant::now()) {
             if to.write_all(&packet).await.is_err() {
                 return;

@@ -36,6 +36,21 @@ pub struct Settings {
     pub election_ms: u64,
 }
 
+impl Settings {
+    pub(crate) fn new(heartbeat: Duration, election: Duration) -> Settings {
+        Settings {
+            heartbeat_ms: heartbeat.as_millis() as u64,
+            election_ms: election.as_millis() as u64,
+        }
+    }
+
+    /// Formats both times with their names.
+    pub(crate) fn named(self) -> String {
+        let (heartbeat, election) = (self.heartbeat_ms, self.election_ms);
+        format!("heartbeat {heartbeat} ms, election timeout {election} ms")
+    }
+}
+
 impl std::fmt::Display for Settings {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} ms, {} ms", self.heartbeat_ms, self.election_ms)
@@ -56,10 +71,7 @@ pub struct Timing {
 impl Timing {
     /// Returns both times; `None` for the servers' defaults.
     pub fn settings(&self) -> Option<Settings> {
-        Some(Settings {
-            heartbeat_ms: self.heartbeat?.as_millis() as u64,
-            election_ms: self.election?.as_millis() as u64,
-        })
+        Some(Settings::new(self.heartbeat?, self.election?))
     }
 
     /// Describes both times, for a result.

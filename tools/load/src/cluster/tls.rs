@@ -8,7 +8,7 @@ use kontiki_client::tls::ClientFiles;
 use kontiki_harness::cluster::Members;
 use kontiki_harness::server::free_port;
 
-use crate::wire::{Access, HTTP2};
+use crate::wire::Access;
 
 /// Writes the certificate, adds ports and flags to the members, and returns the credentials of a client.
 pub(super) fn prepare(members: &mut Members) -> io::Result<Access> {
@@ -34,6 +34,5 @@ pub(super) fn prepare(members: &mut Members) -> io::Result<Access> {
         own: Some((cert, key)),
         ..ClientFiles::default()
     };
-    let config = files.load(HTTP2);
-    Ok(Access::new(Some(config.map_err(io::Error::other)?), None))
+    Access::load(Some(files), None).map_err(io::Error::other)
 }

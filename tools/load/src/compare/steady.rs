@@ -3,7 +3,7 @@
 //! Owns its flags, the length of a run, and the counters that are read from the members at both ends of the run.
 
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::CompareError;
 use super::load::Load;
@@ -30,7 +30,6 @@ const CHECKPOINTS_METRIC: &str = "etcd_debugging_snap_save_total_duration_second
 const METRICS_ATTEMPTS_MAX: usize = 15;
 /// Thread of the root shard.
 const SHARD_THREAD: &str = "core-0";
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Level {
@@ -125,12 +124,7 @@ impl Fresh<'_> {
             note(format_args!("{first}; trying again"));
             start()
         })?;
-        let begin = Instant::now() + plan.warm_up;
-        while !running.is_finished()
-            && let Some(left) = begin.checked_duration_since(Instant::now())
-        {
-            std::thread::sleep(left.min(POLL_INTERVAL));
-        }
+        kontiki_client::wait(plan.warm_up, || running.is_finished());
         let before = counters(cluster, status.leader());
         let since_begin = || growth(&before, &counters(cluster, status.leader()));
         let mut result = running.join().map_err(error)?;

@@ -15,16 +15,15 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
-use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::{Cluster, ClusterOptions, Timing};
-use crate::experiment::{Experiment, Found, Setup};
+use crate::experiment::{Experiment, Setup};
 use crate::flags::{Failure, check_compact_every, duration, within};
 use crate::output::note;
 use crate::progress::time_left;
-use crate::report::{Block, Facts, Report};
-use crate::run::{Background, RunSpec, SuccessCounter, WRONG_ANSWER, compact_regularly, whole_ns};
+use crate::report::Facts;
+use crate::run::{Background, RunSpec, SuccessCounter, compact_regularly, whole_ns};
 use crate::shape::Shape;
 use crate::wire::{Access, Endpoint};
 use crate::workload::PrefixLoad;
@@ -120,52 +119,6 @@ pub struct Elections {
     pub seen: Seen,
     /// Limit of elections; `None` for any number.
     pub elections_max: Option<u64>,
-}
-
-impl Found for Elections {
-    const NAME: &'static str = "elections";
-    const FORMAT: u32 = 1;
-    const JSON_FILE: &'static str = "result.json";
-
-    fn is_empty(&self) -> bool {
-        self.seen.duration_ns == 0
-    }
-
-    fn sentence(&self) -> String {
-        report::sentence(&self.seen)
-    }
-
-    fn opening(&self) -> Vec<Block> {
-        report::opening(self)
-    }
-
-    fn show(&self, report: &mut Report) {
-        report::show(self, report);
-    }
-
-    fn csv(&self) -> String {
-        report::csv(&self.seen)
-    }
-
-    /// Too many elections, a limit that was checked without load, and wrong responses. Single failed puts are no failure.
-    fn failures(&self) -> Vec<String> {
-        let mut reasons = Vec::new();
-        let elections = self.seen.count.elections();
-        if let Some(max) = self.elections_max.filter(|max| elections > *max) {
-            reasons.push(format!("{elections} spurious elections, above {max}"));
-        }
-        let puts = &self.seen.puts;
-        let gap = Duration::from_nanos(puts.longest_gap_ns);
-        if self.elections_max.is_some() && (puts.acknowledged == 0 || gap > PATIENCE) {
-            reasons.push(format!(
-                "no put succeeded for {gap:.0?}, so elections were not counted under load"
-            ));
-        }
-        if let Some((wrong, first)) = self.seen.puts.failed.get(WRONG_ANSWER) {
-            reasons.push(format!("{wrong} wrong responses, the first: {first}"));
-        }
-        reasons
-    }
 }
 
 impl Experiment for Spec {
@@ -350,14 +303,15 @@ fn burn(load: &Background) -> Duration {
         // Far less than a millisecond.
         (0..100_000_u64).for_each(|turn| _ = black_box(turn));
     }
-    let used = clock_gettime(ClockId::ThreadCPUTime);
-    used.try_into().unwrap_or_default()
+    kontiki_client::clock::thread_cpu_time()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::experiment::Found as _;
     use crate::flags::parsed;
+    use crate::run::WRONG_ANSWER;
 
     /// Goal: what has no bound, or no sense, is refused with the flag's name before any server starts.
     #[test]

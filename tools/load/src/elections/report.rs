@@ -1,61 +1,96 @@
-//! Report and CSV file about spurious elections.
+//! Report, CSV file and failures of a run about spurious elections.
+
+use std::time::Duration;
 
 use serde_json::json;
 
 use super::count::KEPT_MAX;
-use super::{Compactions, Count, Elections, Seen};
+use super::{Compactions, Count, Elections, PATIENCE, Seen};
+use crate::experiment::Found;
 use crate::report::number::{counted, lacks_samples, time, whole};
 use crate::report::{Block, Facts, Report, Table, Unit, csv};
 use crate::result::sum;
+use crate::run::WRONG_ANSWER;
 
-pub(super) fn sentence(seen: &Seen) -> String {
-    let failed = match sum(seen.puts.failed.values().map(|(count, _)| *count)) {
-        0 => String::new(),
-        count => format!(", and {} failed", counted(count, "put")),
-    };
-    format!(
-        "The cluster had {} in {} at {} puts per second{failed}",
-        counted(seen.count.elections(), "spurious election"),
-        seconds(seen.duration_ns),
-        whole(seen.puts.per_second as u64)
-    )
-}
+impl Found for Elections {
+    const NAME: &'static str = "elections";
+    const FORMAT: u32 = 1;
+    const JSON_FILE: &'static str = "result.json";
 
-pub(super) fn opening(found: &Elections) -> Vec<Block> {
-    vec![Block::Facts(facts(&found.seen, found.elections_max))]
-}
-
-pub(super) fn show(found: &Elections, report: &mut Report) {
-    let seen = &found.seen;
-    let kept = &seen.count.kept;
-    if !kept.is_empty() {
-        let table = Table::of(kept)
-            .number("seen at", |election| seconds(election.at_ns))
-            .count("term", |election| election.term)
-            .count("terms", |election| election.terms)
-            .number("leader", |election| member(election.leader))
-            .number("leader seen at", |election| {
-                election.led_at_ns.map_or("-".to_owned(), seconds)
-            });
-        let cut =
-            (kept.len() == KEPT_MAX).then(|| format!("Only the first {KEPT_MAX} are listed."));
-        let blocks = [table.block()].into_iter().chain(cut.map(Block::Text));
-        report.push("Elections", blocks.collect());
+    fn is_empty(&self) -> bool {
+        self.seen.duration_ns == 0
     }
-    let failed: Vec<_> = seen.puts.failed.iter().collect();
-    if !failed.is_empty() {
-        let table = Table::of(&failed)
-            .name("code", |(code, _)| code.as_str())
-            .name("first message", |(_, (_, first))| first.as_str())
-            .count("puts", |(_, (count, _))| *count);
-        report.push("Failed puts", vec![table.block()]);
-    }
-}
 
-/// Formats one row for each election.
-pub(super) fn csv(seen: &Seen) -> String {
-    let rows = seen.count.kept.iter().map(|election| json!(election));
-    csv::of_objects("at_ns,term,terms,leader,led_at_ns", rows)
+    fn sentence(&self) -> String {
+        let seen = &self.seen;
+        let failed = match sum(seen.puts.failed.values().map(|(count, _)| *count)) {
+            0 => String::new(),
+            count => format!(", and {} failed", counted(count, "put")),
+        };
+        format!(
+            "The cluster had {} in {} at {} puts per second{failed}",
+            counted(seen.count.elections(), "spurious election"),
+            seconds(seen.duration_ns),
+            whole(seen.puts.per_second as u64)
+        )
+    }
+
+    fn opening(&self) -> Vec<Block> {
+        vec![Block::Facts(facts(&self.seen, self.elections_max))]
+    }
+
+    fn show(&self, report: &mut Report) {
+        let seen = &self.seen;
+        let kept = &seen.count.kept;
+        if !kept.is_empty() {
+            let table = Table::of(kept)
+                .number("seen at", |election| seconds(election.at_ns))
+                .count("term", |election| election.term)
+                .count("terms", |election| election.terms)
+                .number("leader", |election| member(election.leader))
+                .number("leader seen at", |election| {
+                    election.led_at_ns.map_or("-".to_owned(), seconds)
+                });
+            let cut =
+                (kept.len() == KEPT_MAX).then(|| format!("Only the first {KEPT_MAX} are listed."));
+            let blocks = [table.block()].into_iter().chain(cut.map(Block::Text));
+            report.push("Elections", blocks.collect());
+        }
+        let failed: Vec<_> = seen.puts.failed.iter().collect();
+        if !failed.is_empty() {
+            let table = Table::of(&failed)
+                .name("code", |(code, _)| code.as_str())
+                .name("first message", |(_, (_, first))| first.as_str())
+                .count("puts", |(_, (count, _))| *count);
+            report.push("Failed puts", vec![table.block()]);
+        }
+    }
+
+    /// Formats one row for each election.
+    fn csv(&self) -> String {
+        let rows = self.seen.count.kept.iter().map(|election| json!(election));
+        csv::of_objects("at_ns,term,terms,leader,led_at_ns", rows)
+    }
+
+    /// Too many elections, a limit that was checked without load, and wrong responses. Single failed puts are no failure.
+    fn failures(&self) -> Vec<String> {
+        let mut reasons = Vec::new();
+        let elections = self.seen.count.elections();
+        if let Some(max) = self.elections_max.filter(|max| elections > *max) {
+            reasons.push(format!("{elections} spurious elections, above {max}"));
+        }
+        let puts = &self.seen.puts;
+        let gap = Duration::from_nanos(puts.longest_gap_ns);
+        if self.elections_max.is_some() && (puts.acknowledged == 0 || gap > PATIENCE) {
+            reasons.push(format!(
+                "no put succeeded for {gap:.0?}, so elections were not counted under load"
+            ));
+        }
+        if let Some((wrong, first)) = self.seen.puts.failed.get(WRONG_ANSWER) {
+            reasons.push(format!("{wrong} wrong responses, the first: {first}"));
+        }
+        reasons
+    }
 }
 
 fn facts(seen: &Seen, elections_max: Option<u64>) -> Facts {

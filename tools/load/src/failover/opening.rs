@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::report::{Times, by_fault, quantiles, sweep_rows};
+use super::report::{Times, by_fault, first_put_ns, quantiles, sweep_rows};
 use super::{Cell, Failovers, Fault, Trial};
 use crate::cluster::Settings;
-use crate::report::chart::{Axis, Line, LineChart, Scale, Stroke, samples_note};
+use crate::report::chart::{Axis, Line, LineChart, Scale, samples_note};
 use crate::report::number::{counted, listed, whole};
 use crate::report::pairs::distinct;
 use crate::report::{Block, Chart, Table, Unit};
@@ -79,11 +79,9 @@ pub(super) fn blocks(found: &Failovers) -> Vec<Block> {
 
 /// Returns the time for which a fault stopped the writes. A terminated member may serve for a while before it does.
 pub(super) fn failover_ns(trial: &Trial) -> Option<u64> {
-    match trial.fault {
-        // The moment of the fault within its command is unknown.
-        _ if trial.command_ns.is_some() => trial.first_put_ns.and(trial.longest_gap_ns),
-        Fault::Terminate => trial.longest_gap_ns,
-        Fault::Kill | Fault::Stop | Fault::Isolate | Fault::Command => trial.first_put_ns,
+    match (trial.fault, trial.command_ns) {
+        (Fault::Terminate, None) => trial.longest_gap_ns,
+        _ => first_put_ns(trial),
     }
 }
 
@@ -266,15 +264,11 @@ fn over_timeout(
     };
     let line = |(colour, group)| {
         let alike = rows.iter().filter(|row| line_of(row) == group);
-        Line {
-            name: match group {
-                (true, _) => "present setting".to_owned(),
-                (false, ms) => format!("heartbeat {ms} ms"),
-            },
-            colour,
-            stroke: Stroke::Solid,
-            points: alike.map(point).collect(),
-        }
+        let name = match group {
+            (true, _) => "present setting".to_owned(),
+            (false, ms) => format!("heartbeat {ms} ms"),
+        };
+        Line::solid(name, colour, alike.map(point).collect())
     };
     let mut lines = Vec::from_iter(groups.into_iter().enumerate().map(line));
     let top = rows.iter().filter_map(&of).fold(1, u64::max) as f64;

@@ -35,13 +35,11 @@ pub struct Cell {
     /// Trials in order.
     pub trials: Vec<Trial>,
     /// Result of the recorded load beside the trials, if any.
-    #[serde(default)]
     pub history: Option<History>,
     /// Elections without a cause and without load; `None` if they were not counted.
     pub elections_quiet: Option<u64>,
     pub elections_loaded: Option<u64>,
     /// Reason why servers refuse these settings, which is no failure.
-    #[serde(default)]
     pub refused: Option<String>,
     /// Reason of missing trials.
     pub failed: Option<String>,

@@ -5,6 +5,7 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
+use kontiki_client::Retry;
 use kontiki_harness::client::block_on;
 use kontiki_harness::messages::RANGE;
 use tokio::time::timeout;
@@ -29,20 +30,14 @@ pub(super) fn read_back(
     prefix: &str,
     clock: &RecordClock,
 ) -> Result<Vec<Operation>, Failure> {
-    let mut attempt = 0;
-    loop {
-        let member = &members[attempt % members.len()];
-        attempt += 1;
-        match block_on(read_pages(member, prefix, clock)) {
-            Ok(pages) => return Ok(pages),
-            Err(error) if attempt == ATTEMPTS_MAX => {
-                return Err(
-                    format!("reading the keys back from {}: {error}", member.endpoint).into(),
-                );
-            }
-            Err(_) => std::thread::sleep(ATTEMPT_PAUSE),
-        }
-    }
+    let mut turns = members.iter().cycle();
+    let attempt = || {
+        let member = turns.next().expect("there is a member");
+        block_on(read_pages(member, prefix, clock))
+            .map_err(|error| format!("reading the keys back from {}: {error}", member.endpoint))
+    };
+    let retry = Retry::every(ATTEMPT_PAUSE).times(ATTEMPTS_MAX - 1);
+    Ok(retry.run(|_| true, attempt)?)
 }
 
 async fn read_pages(

@@ -264,7 +264,7 @@ pub(super) fn sweep_rows(
 }
 
 /// Returns the time to the first put. A fault by a command begins at an unknown moment, so the last put before it counts.
-fn first_put_ns(trial: &Trial) -> Option<u64> {
+pub(super) fn first_put_ns(trial: &Trial) -> Option<u64> {
     match trial.command_ns {
         Some(_) => trial.first_put_ns.and(trial.longest_gap_ns),
         None => trial.first_put_ns,
@@ -292,10 +292,7 @@ fn grid(found: &Failovers) -> Vec<Block> {
     let text = Block::Text("Times are those to the first put.".to_owned());
     let mut blocks = vec![text, table.block()];
     for ((both, cell), _) in &rows {
-        let named = format!(
-            "heartbeat {} ms, election timeout {} ms",
-            both.heartbeat_ms, both.election_ms
-        );
+        let named = both.named();
         let (refused, failed) = (cell.refused.iter(), cell.failed.iter());
         blocks.extend(refused.map(|why| Block::Text(format!("{named}: {why}"))));
         blocks.extend(failed.map(|why| Block::Warning(format!("{named} failed: {why}"))));

@@ -9,7 +9,7 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -21,6 +21,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::probe::Probed;
 use crate::history::Operation;
+use crate::locked;
 use crate::run::RecordClock;
 use crate::workload::messages;
 
@@ -111,7 +112,7 @@ impl Stream {
 
     /// Returns the completed operations, in the order of their ends.
     pub(super) fn records(&self) -> MutexGuard<'_, Vec<Operation>> {
-        self.shared.records()
+        locked(&self.shared.records)
     }
 
     /// Returns whether the stream has ended itself at its limit of operations.
@@ -142,22 +143,13 @@ impl Drop for Stream {
 }
 
 impl Shared {
-    fn records(&self) -> MutexGuard<'_, Vec<Operation>> {
-        // A panic leaves complete records.
-        self.records.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn keep(&self, record: Operation) {
-        let mut records = self.records();
+        let mut records = locked(&self.records);
         if records.len() < self.spec.records_max {
             records.push(record);
         } else {
             self.end.store(true, Ordering::Relaxed);
         }
-    }
-
-    fn newest(&self) -> MutexGuard<'_, (i64, u64)> {
-        self.newest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn has_ended(&self) -> bool {
@@ -182,13 +174,13 @@ impl Shared {
         let value: Vec<u8> = value.take(self.spec.value_bytes).collect();
         let request = messages::put(self.key(number).as_bytes(), &value, 0);
         let revision = self.call(link, PUT, &request, patience).await?;
-        let mut newest = self.newest();
+        let mut newest = locked(&self.newest);
         *newest = (*newest).max((revision, number));
         Ok(())
     }
 
     async fn read(&self, link: &Link) -> Result<(), Failed> {
-        let (_, number) = *self.newest();
+        let (_, number) = *locked(&self.newest);
         let request = messages::range(self.key(number).as_bytes(), &[], false);
         let read = self.call(link, RANGE, &request, self.spec.patience).await;
         read.map(drop)

@@ -65,12 +65,8 @@ impl Subject<'_> {
 
     /// Returns a prefix without keys.
     pub(super) fn new_prefix(&self) -> String {
-        match self {
-            Subject::Local(_) => PREFIX.to_owned(),
-            Subject::Running(running, _) => {
-                format!("{}{:08x}/", running.prefix(), fastrand::u32(..))
-            }
-        }
+        let own = |it: &Running<'_>| format!("{}{:08x}/", it.prefix(), fastrand::u32(..));
+        self.running().map_or(PREFIX.to_owned(), own)
     }
 
     pub(super) fn wait_agreed(&self) -> Result<ClusterStatus, Failure> {
@@ -80,19 +76,21 @@ impl Subject<'_> {
         }
     }
 
-    pub(super) fn log_in(&self) -> Result<(), Failure> {
+    /// Returns the cluster, unless this program has started it.
+    pub(super) fn running(&self) -> Option<&Running<'_>> {
         match self {
-            Subject::Local(_) => Ok(()),
-            Subject::Running(running, _) => running.log_in(),
+            Subject::Local(_) => None,
+            Subject::Running(running, _) => Some(running),
         }
+    }
+
+    pub(super) fn log_in(&self) -> Result<(), Failure> {
+        self.running().map_or(Ok(()), Running::log_in)
     }
 
     /// Fails if another operator has changed the timeouts.
     pub(super) fn check_policy(&self) -> Result<(), Failure> {
-        match self {
-            Subject::Local(_) => Ok(()),
-            Subject::Running(running, _) => running.check_policy(),
-        }
+        self.running().map_or(Ok(()), Running::check_policy)
     }
 
     /// Does the slow part of a fault, such as the login by ssh.

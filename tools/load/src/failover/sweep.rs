@@ -2,7 +2,7 @@
 //! cause.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kontiki_harness::messages::pb::kontiki::TimeoutsResponse;
 
@@ -20,8 +20,6 @@ use crate::wire::Method;
 const HEARTBEATS_MIN: u64 = 5;
 /// Time in which the adaptive timeout of new members falls from its initial value.
 const ADAPTATION_TIME: Duration = Duration::from_secs(20);
-/// Interval of checks for `stop`.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs the trials for every pair of settings. A pair that servers reject, or that fails, becomes a cell with the reason.
 /// Only a failure of a running cluster ends the sweep; other cells each have a new cluster.
@@ -40,9 +38,8 @@ pub(super) fn sweep(
             note("timeouts in force");
         }
         let given = times
-            .first()
-            .zip(times.last())
-            .map(|(heartbeat, election)| pair(heartbeat, election));
+            .as_array()
+            .map(|&[heartbeat, election]| Settings::new(heartbeat, election));
         let cell = found.cells.push_mut(Cell {
             present_source: Some(String::new()),
             ..Cell::of(given)
@@ -57,10 +54,7 @@ pub(super) fn sweep(
             continue;
         }
         if !spec.setup.quiet {
-            note(format_args!(
-                "heartbeat {} ms, election timeout {} ms",
-                both.heartbeat_ms, both.election_ms
-            ));
+            note(both.named());
         }
         let error = run_cell(spec, source, &mut progress, stop, cell).err();
         if let Some(why) = &cell.refused {
@@ -90,18 +84,12 @@ pub(super) fn sweep(
 }
 
 pub(super) fn settings(spec: &Spec) -> impl Iterator<Item = Settings> {
-    spec.elections.iter().flat_map(|election| {
+    let with = |&election| {
         spec.heartbeats
             .iter()
-            .map(|heartbeat| pair(heartbeat, election))
-    })
-}
-
-fn pair(heartbeat: &Duration, election: &Duration) -> Settings {
-    Settings {
-        heartbeat_ms: heartbeat.as_millis() as u64,
-        election_ms: election.as_millis() as u64,
-    }
+            .map(move |&it| Settings::new(it, election))
+    };
+    spec.elections.iter().flat_map(with)
 }
 
 pub(super) fn is_valid(both: &Settings) -> bool {
@@ -159,10 +147,7 @@ fn run_cell(
 /// Counts the elections within `time`.
 fn elections(cluster: &Subject<'_>, time: Duration, stop: &AtomicBool) -> Result<u64, Failure> {
     let before = cluster.wait_agreed()?.term();
-    let begin = Instant::now();
-    while begin.elapsed() < time && !stop.load(Ordering::Relaxed) {
-        std::thread::sleep(LOOK_INTERVAL.min(time));
-    }
+    kontiki_client::wait(time, || stop.load(Ordering::Relaxed));
     cluster.check_policy()?;
     Ok(cluster.wait_agreed()?.term().saturating_sub(before))
 }

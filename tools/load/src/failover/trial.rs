@@ -81,7 +81,7 @@ impl<'a> Trials<'a> {
         let mut digests = Vec::new();
         for (number, fault) in (1..=self.spec.trials()).zip(self.spec.faults().iter().cycle()) {
             check_stop(self.stop)?;
-            if let Subject::Running(running, _) = &self.cluster {
+            if let Some(running) = self.cluster.running() {
                 running.check_quota()?;
             }
             let mut trial = Trial {

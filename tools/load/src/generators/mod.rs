@@ -8,8 +8,8 @@ mod protocol;
 mod session;
 
 use std::net::SocketAddr;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 pub(crate) use agent::serve;
@@ -17,6 +17,7 @@ pub(crate) use session::{Place, Session};
 
 use self::protocol::{Job, Notice, Order, RoundTrips};
 use self::session::POLL_INTERVAL;
+use crate::locked;
 use crate::output::note;
 use crate::progress::time_left;
 use crate::report::Unit;
@@ -60,12 +61,12 @@ impl Generators {
         addresses: &[SocketAddr],
     ) -> Result<Vec<(String, RoundTrips)>, String> {
         let measure = |it: &mut Session| Ok((it.name.clone(), it.links(addresses.to_vec())?));
-        self.sessions().iter_mut().map(measure).collect()
+        locked(&self.0).iter_mut().map(measure).collect()
     }
 
     /// Runs the load. Only a load that could not begin is an error.
     pub(crate) fn run(&self, spec: &RunSpec, stop: &AtomicBool) -> Result<RunResult, RunError> {
-        let mut sessions = self.sessions();
+        let mut sessions = locked(&self.0);
         let names = Vec::from_iter(sessions.iter().map(|it| it.name.clone()));
         if spec.announces {
             let endpoints = Vec::from_iter(spec.endpoints.iter().map(ToString::to_string));
@@ -119,10 +120,6 @@ impl Generators {
             result.partial = Some(faults.join("; "));
         }
         Ok(result)
-    }
-
-    fn sessions(&self) -> MutexGuard<'_, Vec<Session>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender, TryRecvError};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -15,6 +15,7 @@ use kontiki_client::shell::quote;
 use kontiki_client::ssh::{self, EXIT_SSH};
 
 use super::protocol::{self, BEAT_INTERVAL, GREETING, Notice, Order, RoundTrips, SILENCE_MAX};
+use crate::locked;
 
 /// Longest time from the start of ssh to the generator's first line.
 const LOGIN_TIME_MAX: Duration = Duration::from_secs(60);
@@ -140,7 +141,7 @@ impl Session {
         if self.errors.is_none() {
             return Err("was lost".to_owned());
         }
-        let heard = *self.heard.lock().unwrap_or_else(PoisonError::into_inner);
+        let heard = *locked(&self.heard);
         match self.notices.try_recv() {
             Ok(notice) => Ok(Some(notice)),
             Err(TryRecvError::Empty) if heard.is_some_and(|at| at.elapsed() < SILENCE_MAX) => {
@@ -173,12 +174,7 @@ impl Session {
         let Some(errors) = self.errors.take() else {
             return Default::default();
         };
-        drop(
-            self.input
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .take(),
-        );
+        drop(locked(&self.input).take());
         let closed = Instant::now();
         let mut runs = || matches!(self.process.try_wait(), Ok(None));
         while runs() && closed.elapsed() < EXIT_TIME_MAX {
@@ -206,7 +202,7 @@ impl Drop for Session {
 
 /// Returns whether the pipe has taken the order.
 fn send(input: &Mutex<Option<ChildStdin>>, order: &Order) -> bool {
-    let mut input = input.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut input = locked(input);
     (input.as_mut()).is_some_and(|pipe| protocol::send(pipe, order).is_ok())
 }
 
@@ -216,12 +212,7 @@ fn listen(
     notices: &SyncSender<(Instant, Notice)>,
     heard: &Mutex<Option<Instant>>,
 ) {
-    let hear = || {
-        *heard
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(Instant::now())
-    };
+    let hear = || *locked(heard).insert(Instant::now());
     let lines = (&mut output).take(LOGIN_BYTES_MAX).split(b'\n');
     let name = GREETING.trim_end_matches(env!("CARGO_PKG_VERSION"));
     let mut texts = lines

@@ -9,7 +9,6 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 
 use kontiki_stalls::{Account, Cause, read_cpu_wait};
-use rustix::time::{ClockId, clock_gettime};
 
 use crate::result::Host;
 
@@ -34,9 +33,8 @@ impl Schedstat {
     }
 
     pub(crate) fn read(&self) -> Account {
-        let ran = clock_gettime(ClockId::ThreadCPUTime);
         Account {
-            ran_ns: (ran.tv_sec * 1_000_000_000 + ran.tv_nsec) as u64,
+            ran_ns: kontiki_client::clock::thread_cpu_time().as_nanos() as u64,
             waited_ns: read_cpu_wait(|bytes| self.0.as_ref()?.read_at(bytes, 0).ok()).unwrap_or(0),
         }
     }

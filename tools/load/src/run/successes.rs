@@ -3,9 +3,12 @@
 //! The load threads count each success of the load, and none of the fill. Must never slow them: only a new longest gap
 //! takes the lock.
 
+use std::cmp::max_by_key;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use crate::locked;
 
 /// Time without a success.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -53,19 +56,8 @@ impl SuccessCounter {
     /// Returns the longest gap until `now_ns`, with the current one. Ignores the time after the last start of an
     /// operation, when successes become rare.
     pub fn longest_gap(&self, now_ns: u64) -> Gap {
-        let from_ns = self.last_ns.load(Ordering::Relaxed);
-        let open = Gap {
-            from_ns,
-            length_ns: match from_ns {
-                0 => 0,
-                from_ns => self.until_end(now_ns).saturating_sub(from_ns),
-            },
-        };
-        let longest = *self.longest();
-        match open.length_ns > longest.length_ns {
-            true => open,
-            false => longest,
-        }
+        let open = self.gap(self.last_ns.load(Ordering::Relaxed), now_ns);
+        max_by_key(open, *locked(&self.longest), |it| it.length_ns)
     }
 
     /// Starts counting gaps.
@@ -78,29 +70,23 @@ impl SuccessCounter {
         self.end_ns.fetch_min(end_ns, Ordering::Relaxed);
     }
 
-    fn until_end(&self, now_ns: u64) -> u64 {
-        now_ns.min(self.end_ns.load(Ordering::Relaxed))
+    fn gap(&self, from_ns: u64, now_ns: u64) -> Gap {
+        let until_ns = now_ns.min(self.end_ns.load(Ordering::Relaxed));
+        let length_ns = match from_ns {
+            0 => 0,
+            from_ns => until_ns.saturating_sub(from_ns),
+        };
+        Gap { from_ns, length_ns }
     }
 
     pub(super) fn add(&self, now_ns: u64) {
         self.count.fetch_add(1, Ordering::Relaxed);
         // Another thread may have stored a later success first.
-        let from_ns = self.last_ns.fetch_max(now_ns, Ordering::Relaxed);
-        let length_ns = match from_ns {
-            0 => 0,
-            from_ns => self.until_end(now_ns).saturating_sub(from_ns),
-        };
-        if self.longest_ns.fetch_max(length_ns, Ordering::Relaxed) < length_ns {
-            let mut longest = self.longest();
-            if longest.length_ns < length_ns {
-                *longest = Gap { from_ns, length_ns };
-            }
+        let gap = self.gap(self.last_ns.fetch_max(now_ns, Ordering::Relaxed), now_ns);
+        if self.longest_ns.fetch_max(gap.length_ns, Ordering::Relaxed) < gap.length_ns {
+            let mut longest = locked(&self.longest);
+            *longest = max_by_key(gap, *longest, |it| it.length_ns);
         }
-    }
-
-    fn longest(&self) -> MutexGuard<'_, Gap> {
-        // A panic leaves a valid gap.
-        self.longest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

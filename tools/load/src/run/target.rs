@@ -160,6 +160,11 @@ impl Survey {
         Ok(survey)
     }
 
+    /// Fails with the reason `needed` unless all endpoints have responded.
+    pub(crate) fn require_all(&self, needed: &str) -> Result<(), String> {
+        (self.down.is_empty()).ok_or_else(|| format!("{}; {needed}", self.down[0]))
+    }
+
     /// Keeps one endpoint for each voter. Fails unless there is one for each.
     pub(crate) fn keep_voters(&mut self) -> Result<(), String> {
         let voters = || self.listed.iter().filter(|member| !member.is_learner);

@@ -22,7 +22,7 @@ use crate::flags::{Failure, at_least, check_rate, duration, within};
 use crate::measure::rss_bytes;
 use crate::output::note;
 use crate::progress::Progress;
-use crate::report::{Block, Facts, Report};
+use crate::report::Facts;
 use crate::run::{RunSpec, SUCCEEDED_ALL, run, whole_ns};
 use crate::shape::Shape;
 use crate::workload::PrefixLoad;
@@ -148,57 +148,6 @@ pub struct Sample {
     pub elections: u64,
     /// Time from the end of the fault until all members had the same revision.
     pub level_ns: u64,
-}
-
-impl Found for Slowness {
-    const NAME: &'static str = "slow-follower";
-    const FORMAT: u32 = 1;
-
-    fn is_empty(&self) -> bool {
-        self.samples.is_empty()
-    }
-
-    fn sentence(&self) -> String {
-        report::sentence(self)
-    }
-
-    fn opening(&self) -> Vec<Block> {
-        report::opening(self)
-    }
-
-    fn show(&self, report: &mut Report) {
-        report::show(self, report);
-    }
-
-    fn csv(&self) -> String {
-        report::csv(self)
-    }
-
-    fn failures(&self) -> Vec<String> {
-        let errors: u64 = self.samples.iter().map(|sample| sample.errors).sum();
-        let elections: u64 = self.samples.iter().map(|sample| sample.elections).sum();
-        let mut reasons = Vec::new();
-        if errors > 0 {
-            reasons.push(format!("{errors} puts failed"));
-        }
-        if elections > 0 {
-            reasons.push(format!("{elections} spurious elections"));
-        }
-        for (phase, why) in &self.left_out {
-            if self.required.contains(phase) {
-                reasons.push(format!("{} was left out: {why}", phase.name()));
-            }
-        }
-        for phase in self.phases() {
-            let ratio = median(self.ratios(phase, |sample| sample.p99_ns));
-            if let Some((ratio, max)) = ratio.zip(self.ratio_max).filter(|(ratio, max)| ratio > max)
-            {
-                let name = phase.name();
-                reasons.push(format!("{name}: p99 {ratio:.2} of healthy, above {max:.2}"));
-            }
-        }
-        reasons
-    }
 }
 
 impl Slowness {
@@ -397,6 +346,7 @@ impl Spec {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::experiment::Found as _;
 
     pub(super) fn sample(round: u32, phase: Phase, p99_ns: u64) -> Sample {
         Sample {

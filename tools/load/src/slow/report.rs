@@ -1,8 +1,9 @@
-//! Report and CSV file about a slow follower.
+//! Report, CSV file and failures of a run about a slow follower.
 
 use serde_json::json;
 
 use super::{Phase, Sample, Slowness, median};
+use crate::experiment::Found;
 use crate::report::number::{listed, time};
 use crate::report::{Block, Report, Table, Unit, csv};
 use crate::result::{Better, sum};
@@ -12,68 +13,103 @@ const METHOD: &str = "Medians over the rounds. A ratio compares a phase with the
 const MEMORY: &str = "Memory is the leader's. It grows with every put, so compare its growth per put with that of the \
     healthy phase.";
 
-pub(super) fn sentence(found: &Slowness) -> String {
-    let effect = |phase: Phase| {
-        let ratios = found.ratios(phase, |sample| sample.p99_ns);
-        let noise = match Better::Lower.verdict(&ratios) {
-            Some(_) => "",
-            None => ", within the noise",
-        };
-        Some(format!("{:.2} ({}{noise})", median(ratios)?, phase.name()))
-    };
-    let faults = found
-        .phases()
-        .into_iter()
-        .filter(|phase| *phase != Phase::Healthy);
-    let effects: Vec<String> = faults.filter_map(effect).collect();
-    match effects.is_empty() {
-        true => "No fault of a follower was measured beside a healthy phase".to_owned(),
-        false => format!(
-            "One faulty follower changed the p99 latency of puts by a factor of {}",
-            listed(&effects)
-        ),
+impl Found for Slowness {
+    const NAME: &'static str = "slow-follower";
+    const FORMAT: u32 = 1;
+
+    fn is_empty(&self) -> bool {
+        self.samples.is_empty()
     }
-}
 
-pub(super) fn opening(found: &Slowness) -> Vec<Block> {
-    let left_out = found.left_out.iter();
-    let warnings = left_out.map(|(phase, why)| format!("left out: {}: {why}", phase.name()));
-    let figures = [latencies(found), Block::Text(METHOD.to_owned())];
-    warnings.map(Block::Warning).chain(figures).collect()
-}
+    fn sentence(&self) -> String {
+        let effect = |phase: Phase| {
+            let ratios = self.ratios(phase, |sample| sample.p99_ns);
+            let noise = match Better::Lower.verdict(&ratios) {
+                Some(_) => "",
+                None => ", within the noise",
+            };
+            Some(format!("{:.2} ({}{noise})", median(ratios)?, phase.name()))
+        };
+        let faults = self
+            .phases()
+            .into_iter()
+            .filter(|phase| *phase != Phase::Healthy);
+        let effects: Vec<String> = faults.filter_map(effect).collect();
+        match effects.is_empty() {
+            true => "No fault of a follower was measured beside a healthy phase".to_owned(),
+            false => format!(
+                "One faulty follower changed the p99 latency of puts by a factor of {}",
+                listed(&effects)
+            ),
+        }
+    }
 
-pub(super) fn show(found: &Slowness, report: &mut Report) {
-    report.push(
-        "Recovery",
-        vec![Block::Text(MEMORY.to_owned()), recovery(found)],
-    );
-    let rounds = Table::of(&found.samples)
-        .name("round", |sample| sample.round.to_string())
-        .name("follower", |sample| sample.phase.name())
-        .count("puts/s", |sample| sample.rate as u64)
-        .percentile(50.0, |sample| (sample.p50_ns, sample.puts))
-        .percentile(99.0, |sample| (sample.p99_ns, sample.puts))
-        .time("max", |sample| sample.max_ns)
-        .figure("RSS before", Unit::Bytes, |sample| sample.rss_before as f64)
-        .figure("highest", Unit::Bytes, |sample| sample.rss_max as f64)
-        .figure("after", Unit::Bytes, |sample| sample.rss_after as f64)
-        .time("caught up after", |sample| sample.level_ns)
-        .count("errors", |sample| sample.errors)
-        .count("elections", |sample| sample.elections);
-    report.push("Rounds", vec![rounds.block()]);
-}
+    fn opening(&self) -> Vec<Block> {
+        let left_out = self.left_out.iter();
+        let warnings = left_out.map(|(phase, why)| format!("left out: {}: {why}", phase.name()));
+        let figures = [latencies(self), Block::Text(METHOD.to_owned())];
+        warnings.map(Block::Warning).chain(figures).collect()
+    }
 
-/// Formats one row for each phase of each round.
-pub(super) fn csv(found: &Slowness) -> String {
-    let columns = "round,phase,puts_per_second,puts,puts_all,p50_ns,p99_ns,max_ns,errors,rss_before,rss_max,rss_after,\
-                   elections,level_ns";
-    let rows = found.samples.iter().map(|sample| {
-        let mut row = json!(sample);
-        row["phase"] = json!(sample.phase.name());
-        row["puts_per_second"] = json!(format!("{:.1}", sample.rate));
-        row
-    });
-    csv::of_objects(columns, rows)
+    fn show(&self, report: &mut Report) {
+        report.push(
+            "Recovery",
+            vec![Block::Text(MEMORY.to_owned()), recovery(self)],
+        );
+        let rounds = Table::of(&self.samples)
+            .name("round", |sample| sample.round.to_string())
+            .name("follower", |sample| sample.phase.name())
+            .count("puts/s", |sample| sample.rate as u64)
+            .percentile(50.0, |sample| (sample.p50_ns, sample.puts))
+            .percentile(99.0, |sample| (sample.p99_ns, sample.puts))
+            .time("max", |sample| sample.max_ns)
+            .figure("RSS before", Unit::Bytes, |sample| sample.rss_before as f64)
+            .figure("highest", Unit::Bytes, |sample| sample.rss_max as f64)
+            .figure("after", Unit::Bytes, |sample| sample.rss_after as f64)
+            .time("caught up after", |sample| sample.level_ns)
+            .count("errors", |sample| sample.errors)
+            .count("elections", |sample| sample.elections);
+        report.push("Rounds", vec![rounds.block()]);
+    }
+
+    /// Formats one row for each phase of each round.
+    fn csv(&self) -> String {
+        let columns = "round,phase,puts_per_second,puts,puts_all,p50_ns,p99_ns,max_ns,errors,rss_before,rss_max,rss_after,\
+                       elections,level_ns";
+        let rows = self.samples.iter().map(|sample| {
+            let mut row = json!(sample);
+            row["phase"] = json!(sample.phase.name());
+            row["puts_per_second"] = json!(format!("{:.1}", sample.rate));
+            row
+        });
+        csv::of_objects(columns, rows)
+    }
+
+    fn failures(&self) -> Vec<String> {
+        let errors: u64 = self.samples.iter().map(|sample| sample.errors).sum();
+        let elections: u64 = self.samples.iter().map(|sample| sample.elections).sum();
+        let mut reasons = Vec::new();
+        if errors > 0 {
+            reasons.push(format!("{errors} puts failed"));
+        }
+        if elections > 0 {
+            reasons.push(format!("{elections} spurious elections"));
+        }
+        for (phase, why) in &self.left_out {
+            if self.required.contains(phase) {
+                reasons.push(format!("{} was left out: {why}", phase.name()));
+            }
+        }
+        for phase in self.phases() {
+            let ratio = median(self.ratios(phase, |sample| sample.p99_ns));
+            if let Some((ratio, max)) = ratio.zip(self.ratio_max).filter(|(ratio, max)| ratio > max)
+            {
+                let name = phase.name();
+                reasons.push(format!("{name}: p99 {ratio:.2} of healthy, above {max:.2}"));
+            }
+        }
+        reasons
+    }
 }
 
 /// Formats the line of progress after a phase.
@@ -197,7 +233,9 @@ mod tests {
         ] {
             assert!(text.contains(expected), "{expected} is not in\n{text}");
         }
-        let columns: Vec<usize> = csv(&outcome.found)
+        let columns: Vec<usize> = outcome
+            .found
+            .csv()
             .lines()
             .map(|line| line.split(',').count())
             .collect();

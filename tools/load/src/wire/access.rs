@@ -4,7 +4,7 @@
 
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kontiki_client::tls::access::{ClientAccess, Login};
@@ -13,7 +13,9 @@ use kontiki_client::{Client, ClientError, NEVER, Settings, addresses};
 use prost::Message;
 use rustls::ClientConfig;
 
-use super::{Endpoint, HTTP2, MESSAGE_BYTES_MAX, Method, Metrics};
+use super::socket::HTTP2;
+use super::{Endpoint, MESSAGE_BYTES_MAX, Method, Metrics};
+use crate::locked;
 
 /// Time limits of the metrics, which are read each second, and of larger pages.
 const METRICS_TIME_MAX: Duration = Duration::from_secs(3);
@@ -43,15 +45,6 @@ pub enum CallError {
 }
 
 impl Access {
-    pub fn new(tls: Option<Arc<ClientConfig>>, login: Option<Login>) -> Access {
-        Access {
-            tls,
-            files: None,
-            login,
-            token: Arc::default(),
-        }
-    }
-
     /// Reads the files for TLS, if there are any.
     pub(crate) fn load(
         files: Option<ClientFiles>,
@@ -59,14 +52,16 @@ impl Access {
     ) -> Result<Access, TlsError> {
         let tls = files.as_ref().map(|files| files.load(HTTP2)).transpose()?;
         Ok(Access {
+            tls,
             files: files.map(Box::new),
-            ..Access::new(tls, login)
+            login,
+            token: Arc::default(),
         })
     }
 
     /// Returns the token of the last login.
     pub fn token(&self) -> Option<String> {
-        self.locked_token()
+        locked(&self.token)
             .clone()
             .filter(|token| !token.is_empty())
     }
@@ -112,7 +107,7 @@ impl Access {
         work: impl FnOnce(&mut Client) -> Result<T, kontiki_client::CallError>,
     ) -> Result<T, CallError> {
         address(endpoint)?;
-        let token = self.locked_token().clone();
+        let token = locked(&self.token).clone();
         let settings = Settings {
             access: ClientAccess {
                 login: self.login.clone(),
@@ -128,7 +123,7 @@ impl Access {
         let mut client = Client::with_tls(settings, endpoint, self.tls.clone());
         let result = work(&mut client);
         if let Some(new) = client.token.filter(|new| Some(new) != token.as_ref()) {
-            *self.locked_token() = Some(new);
+            *locked(&self.token) = Some(new);
         }
         result.map_err(|error| {
             let endpoint = endpoint.clone();
@@ -147,10 +142,6 @@ impl Access {
             };
             CallError::Connection(endpoint, why)
         })
-    }
-
-    fn locked_token(&self) -> MutexGuard<'_, Option<String>> {
-        self.token.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

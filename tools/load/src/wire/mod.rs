@@ -19,7 +19,6 @@ pub use kontiki_client::Url as Endpoint;
 pub(crate) use kontiki_client::metrics::Metrics;
 pub(crate) use metrics::MemberFacts;
 pub use response::End;
-pub(crate) use socket::HTTP2;
 pub use socket::{Received, Sent, Socket};
 
 /// Size of one read from a socket.

@@ -14,7 +14,7 @@ use rustls::{ClientConfig, ClientConnection};
 use super::Endpoint;
 
 /// Name of HTTP/2 in the handshake.
-pub(crate) const HTTP2: &[u8] = b"h2";
+pub(super) const HTTP2: &[u8] = b"h2";
 /// Limit of plaintext that TLS buffers. The rest stays in the connection, and counts against its limit.
 const PLAINTEXT_BYTES_MAX: usize = 64 * 1024;
 

@@ -14,6 +14,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use kontiki_harness::messages::pb::kontiki::TimeoutPolicy;
+use prost::Message;
 use rustix::process::{Signal, set_parent_process_death_signal};
 
 use super::probe::Probed;
@@ -26,7 +27,7 @@ use crate::flags::{Failure, confirm};
 use crate::output::note;
 use crate::report::number::counted;
 use crate::run::{Gauge, Reached, Survey};
-use crate::wire::{Access, Method};
+use crate::wire::{Access, CallError, Method};
 use crate::workload::{PrefixLoad, messages};
 
 pub(crate) use guard::Guard;
@@ -161,15 +162,8 @@ impl<'a> Running<'a> {
     }
 
     pub(super) fn wait_agreed(&self) -> Result<ClusterStatus, Failure> {
-        let status = |member: &Reached| {
-            MemberStatus::of(
-                &self
-                    .access
-                    .call(&member.endpoint, Method::Status, &(), CALL_TIME_MAX)
-                    .ok()?,
-            )
-        };
-        cluster::wait_agreed(|| ClusterStatus(self.survey.up.iter().map(status).collect()))
+        let status = |member| MemberStatus::of(&self.call(member, Method::Status, &()).ok()?);
+        cluster::wait_agreed(|| ClusterStatus((0..self.survey.up.len()).map(status).collect()))
     }
 
     pub(super) fn prepare_fault(&self, member: usize, fault: Fault) -> Result<Guard, Failure> {
@@ -197,6 +191,16 @@ impl<'a> Running<'a> {
         Ok(())
     }
 
+    fn call<R: Message + Default>(
+        &self,
+        member: usize,
+        method: Method,
+        request: &impl Message,
+    ) -> Result<R, CallError> {
+        let endpoint = &self.survey.up[member].endpoint;
+        self.access.call(endpoint, method, request, CALL_TIME_MAX)
+    }
+
     fn leader(&self) -> Result<usize, Failure> {
         Ok(self
             .wait_agreed()?
@@ -205,19 +209,10 @@ impl<'a> Running<'a> {
     }
 
     fn check_access(&self) -> Result<(), Failure> {
-        let read = messages::range(self.prefix().as_bytes(), &[], false);
-        let result = self.access.call(
-            &self.survey.up[0].endpoint,
-            Method::Range,
-            &read,
-            CALL_TIME_MAX,
-        );
-        result.map_err(|error| {
-            format!(
-                "cannot read {}: {error}; check the cluster's health and --user",
-                self.prefix()
-            )
-            .into()
+        let prefix = self.prefix();
+        let read = messages::range(prefix.as_bytes(), &[], false);
+        self.call(0, Method::Range, &read).map_err(|error| {
+            format!("cannot read {prefix}: {error}; check the cluster's health and --user").into()
         })
     }
 
@@ -261,9 +256,7 @@ impl<'a> Running<'a> {
 
 /// Keeps one endpoint for each voter. Fails unless all voters respond, and can do without one of them.
 fn keep_voters(survey: &mut Survey) -> Result<(), Failure> {
-    if let Some(why) = survey.down.first() {
-        return Err(format!("{why}; faults need a cluster in which all members serve").into());
-    }
+    survey.require_all("faults need a cluster in which all members serve")?;
     let count = survey
         .listed
         .iter()

@@ -7,6 +7,7 @@ use std::cell::Cell;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use kontiki_client::Retry;
 use kontiki_harness::messages::DeleteRangeResponse;
 use kontiki_harness::messages::pb::kontiki::{SetTimeoutsRequest, TimeoutPolicy, TimeoutsResponse};
 
@@ -153,13 +154,7 @@ fn retry(
     time_max: Duration,
     call: impl Fn(&Endpoint) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let (start, mut turn) = (Instant::now(), 0);
-    loop {
-        let result = call(&endpoints[turn % endpoints.len()]);
-        if result.is_ok() || start.elapsed() > time_max {
-            return result;
-        }
-        turn += 1;
-        std::thread::sleep(POLL_INTERVAL);
-    }
+    let (start, mut turns) = (Instant::now(), endpoints.iter().cycle());
+    let attempt = || call(turns.next().expect("there is an endpoint"));
+    Retry::every(POLL_INTERVAL).run(|_| start.elapsed() <= time_max, attempt)
 }

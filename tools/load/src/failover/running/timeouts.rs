@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use kontiki_harness::messages::pb::kontiki::timeout_policy::Kind;
 use kontiki_harness::messages::pb::kontiki::{SetTimeoutsRequest, TimeoutPolicy, TimeoutsResponse};
 
-use super::{CALL_TIME_MAX, POLL_INTERVAL, Restore, Running};
+use super::{POLL_INTERVAL, Restore, Running};
 use crate::cluster::Settings;
 use crate::flags::Failure;
 use crate::wire::{CallError, Method};
@@ -15,12 +15,7 @@ const IN_FORCE_TIME_MAX: Duration = Duration::from_secs(15);
 
 impl Running<'_> {
     pub(super) fn timeouts(&self, member: usize) -> Result<TimeoutsResponse, CallError> {
-        self.access.call(
-            &self.survey.up[member].endpoint,
-            Method::Timeouts,
-            &(),
-            CALL_TIME_MAX,
-        )
+        self.call(member, Method::Timeouts, &())
     }
 
     /// Commits a policy through the leader.
@@ -34,12 +29,7 @@ impl Running<'_> {
             policy: Some(policy),
             force,
         };
-        self.access.call(
-            &self.survey.up[leader].endpoint,
-            Method::SetTimeouts,
-            &request,
-            CALL_TIME_MAX,
-        )
+        self.call(leader, Method::SetTimeouts, &request)
     }
 
     /// Fails if another operator has changed the timeouts. Trials would then measure other timeouts than they report.

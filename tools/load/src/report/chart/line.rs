@@ -46,13 +46,20 @@ pub enum Stroke {
 }
 
 impl Line {
+    pub fn solid(name: String, colour: usize, points: Vec<(f64, f64)>) -> Line {
+        Line {
+            name,
+            colour,
+            stroke: Stroke::Solid,
+            points,
+        }
+    }
+
     /// Creates a grey, straight line.
     pub fn mark(name: String, ends: [(f64, f64); 2]) -> Line {
         Line {
-            name,
-            colour: GREY,
             stroke: Stroke::Mark,
-            points: ends.to_vec(),
+            ..Line::solid(name, GREY, ends.to_vec())
         }
     }
 }
