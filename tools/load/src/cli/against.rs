@@ -3,7 +3,7 @@
 //! The clusters keep their data between runs. So the order is A B B A, in which a steady drift favours neither side.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use crate::connect::{ConnectFlags, endpoint};
@@ -87,20 +87,9 @@ impl Against {
                 progress: false,
                 ..side.step(rate, runs.len() < 2)
             };
-            let next = match stop.load(Ordering::Relaxed) {
-                true => Err(RunError::Preparation("interrupted".into())),
-                false => run::run(&spec, stop),
-            };
-            let mut run = match (next, runs.last_mut()) {
-                (Ok(run), _) => run,
-                (Err(error), None) => return Err(error),
-                (Err(error), Some(last)) => {
-                    last.end_early(format!(
-                        "the next run of {} did not start: {error}",
-                        side.label
-                    ));
-                    break;
-                }
+            let missing = format!("the next run of {} did not start", side.label);
+            let Some(mut run) = run::run_next(&mut runs, &spec, stop, &missing)? else {
+                break;
             };
             let slowest = run.slowest_kind();
             let [p50, p99] = [0.5, 0.99].map(|share| {

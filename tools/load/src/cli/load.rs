@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -329,17 +329,10 @@ impl<W: clap::Args> LoadArguments<W> {
         }
         let mut runs = vec![run::run(spec, stop)?];
         for rate in self.shape.rate.iter().skip(1) {
-            let next = match stop.load(Ordering::Relaxed) {
-                true => Err(RunError::Preparation("interrupted".into())),
-                false => run::run(&spec.step(*rate, false), stop),
-            };
-            match next {
-                Ok(run) => runs.push(run),
-                Err(error) => {
-                    let last = runs.last_mut().expect("the first rate has run");
-                    last.end_early(format!("{rate}/s was not measured: {error}"));
-                    break;
-                }
+            let missing = format!("{rate}/s was not measured");
+            match run::run_next(&mut runs, &spec.step(*rate, false), stop, &missing)? {
+                Some(run) => runs.push(run),
+                None => break,
             }
         }
         Ok(runs)

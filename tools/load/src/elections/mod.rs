@@ -11,8 +11,8 @@ mod report;
 use std::collections::BTreeMap;
 use std::hint::black_box;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
-use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
@@ -23,9 +23,9 @@ use crate::flags::{Failure, check_compact_every, duration, within};
 use crate::output::note;
 use crate::progress::time_left;
 use crate::report::Facts;
-use crate::run::{Background, RunSpec, SuccessCounter, compact_regularly, whole_ns};
+use crate::run::{Background, RunSpec, SuccessCounter, compact_beside, whole_ns};
 use crate::shape::Shape;
-use crate::wire::{Access, Endpoint};
+use crate::wire::Endpoint;
 use crate::workload::PrefixLoad;
 
 pub use crate::run::Compactions;
@@ -213,21 +213,7 @@ impl Spec {
         let begun = Instant::now();
         let (endpoints, newest) = (&cluster.endpoints(), &AtomicI64::new(0));
         let wanted = |_: &Endpoint| Ok(newest.load(Ordering::Relaxed) - KEPT_REVISIONS);
-        std::thread::scope(|scope| {
-            // Dropping the sender ends the compactions, even during a panic.
-            let (running, end) = mpsc::sync_channel(0);
-            let compactor = scope.spawn(move || {
-                compact_regularly(
-                    endpoints,
-                    &Access::default(),
-                    self.compact_every,
-                    wanted,
-                    &end,
-                )
-            });
-            let stress: Vec<_> = (0..self.stress)
-                .map(|_| scope.spawn(|| burn(&load)))
-                .collect();
+        let count = || {
             let mut printed = (Duration::ZERO, 0);
             while !load.is_finished() {
                 let status = cluster.status();
@@ -247,8 +233,11 @@ impl Spec {
                 }
                 std::thread::sleep(STATUS_INTERVAL);
             }
-            drop(running);
-            seen.compactions = compactor.join().expect("compacting does not panic");
+        };
+        std::thread::scope(|scope| {
+            let stress = Vec::from_iter((0..self.stress).map(|_| scope.spawn(|| burn(&load))));
+            let (access, every) = (&cluster.access, self.compact_every);
+            seen.compactions = compact_beside(endpoints, access, every, wanted, count);
             for thread in stress {
                 seen.stress_cpu_ns += whole_ns(thread.join().expect("burning CPU does not panic"));
             }

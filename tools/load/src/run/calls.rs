@@ -6,15 +6,16 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use foldhash::fast::FixedState;
+use kontiki_client::Code;
 
-use crate::measure::{Slowest, Tally, Timed};
+use crate::measure::{Slowest, Stalls, Tally, Timed};
 use crate::result::{LatencyParts, OpResult};
 use crate::wire::{End, Event, rejects_token};
 use crate::workload::messages::watch_answer;
 use crate::workload::{Effect, Kind, PrefixKind, RequestGenerator, RequestInfo, stamped_start_ns};
 
 use super::expected::ExpectedEvents;
-use super::record::{CallEnd, Recorder};
+use super::record::{Recorder, outcome};
 use super::successes::SuccessCounter;
 
 pub(super) const SECOND_NS: u64 = 1_000_000_000;
@@ -74,20 +75,27 @@ struct Call {
     answer: Option<Vec<u8>>,
 }
 
-/// Lease renewals in flight on one connection, in order.
-#[derive(Debug, Default)]
-pub(super) struct Renewals {
-    pub(super) stream: Option<u32>,
-    waiting: VecDeque<u64>,
+/// Operation that has ended, as the counters need it.
+struct Attempt {
+    operation: PrefixKind,
+    /// Its connection and the time of its sending; `None` if it was never sent.
+    sent: Option<(usize, u64)>,
+    /// From its planned start to its end.
+    waited_ns: Range<u64>,
 }
 
-#[derive(Debug)]
+/// Lease renewals in flight on one connection, in order.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Renewals {
+    pub(super) stream: Option<u32>,
+    pub(super) waiting: VecDeque<u64>,
+}
+
+#[derive(Debug, Default)]
 struct WatchStream {
     link: usize,
-    /// Last revision and hash of its key, for each watcher of the stream.
-    seen: Vec<(i64, u64)>,
-    /// Put events since the load began, for each watcher.
-    puts_seen: Vec<u64>,
+    /// By the id of the watcher.
+    seen: Vec<Seen>,
     /// Load of each watcher and its number there, in the order of the requests.
     watchers: Vec<(usize, u64)>,
     created: usize,
@@ -98,6 +106,15 @@ struct WatchStream {
     lost: bool,
     /// Requests in order, kept only for a record.
     asked: Vec<Vec<u8>>,
+}
+
+/// Events that one watcher has received.
+#[derive(Clone, Copy, Debug, Default)]
+struct Seen {
+    /// Last revision, and the hash of its key.
+    last: (i64, u64),
+    /// Put events since the load began.
+    puts: u64,
 }
 
 impl WatchStream {
@@ -115,20 +132,35 @@ impl WatchStream {
     }
 }
 
+/// Findings of one thread over a whole run. The fields from `down` on are set at its end.
+#[derive(Debug, Default)]
+pub(super) struct Totals {
+    /// Number of the thread.
+    pub(super) thread: usize,
+    /// Successful operations, with fill and warm-up.
+    pub(super) succeeded: u64,
+    pub(super) last_success_ns: u64,
+    /// `None` in a closed loop, which plans no starts.
+    pub(super) parts: Option<Box<LatencyParts>>,
+    /// Requests by member. Like `slowest`, it is empty if members are not reported.
+    pub(super) members: Vec<OpResult>,
+    pub(super) slowest: Slowest,
+    pub(super) stalls: Stalls,
+    /// Reasons of connections that are down.
+    pub(super) down: Vec<String>,
+    /// Whether operations have waited for the allowance, and the reason if it has ended them.
+    pub(super) has_waited: bool,
+    pub(super) refusal: Option<String>,
+}
+
 /// Calls in flight and counters of one thread.
 #[derive(Debug)]
 pub(super) struct CallTable {
     pub(super) requests: RequestGenerator,
     pub(super) tally: Tally,
-    /// `None` in a closed loop, which plans no starts.
-    pub(super) parts: Option<Box<LatencyParts>>,
-    /// Requests by member, and the member of each connection. Both are empty if members are not reported.
-    pub(super) members: Vec<OpResult>,
+    pub(super) totals: Totals,
+    /// Member of each connection; empty if members are not reported.
     pub(super) member_of: Vec<usize>,
-    /// Empty if members are not reported.
-    pub(super) slowest: Slowest,
-    /// Number of this thread.
-    pub(super) thread: usize,
     /// Connection whose member has rejected the token.
     pub(super) rejected_token: Option<usize>,
     pub(super) window: Window,
@@ -144,17 +176,11 @@ pub(super) struct CallTable {
     watches_of_all: usize,
     /// Events that the watchers of all threads must still see.
     expected: Arc<ExpectedEvents>,
-    /// Number of received events.
-    pub(super) events: u64,
     /// Set during the fill: nothing is counted, and the first failure ends the run.
     pub(super) filling: bool,
     pub(super) fill_failure: Option<String>,
     /// Counter of every success of the load, read by other threads.
     pub(super) successes: Option<Arc<SuccessCounter>>,
-    /// Successful operations, with fill and warm-up.
-    pub(super) succeeded: u64,
-    /// Time of the last success.
-    pub(super) last_success_ns: u64,
     /// Time of the last success or event in the measured part.
     pub(super) last_counted_ns: u64,
     /// Record of all operations, if requested.
@@ -168,16 +194,11 @@ impl CallTable {
         expected: Arc<ExpectedEvents>,
         recorder: Option<Recorder>,
     ) -> CallTable {
-        let mut renewals = Vec::new();
-        renewals.resize_with(links, Renewals::default);
         CallTable {
             requests,
             tally: Tally::default(),
-            parts: None,
-            members: Vec::new(),
+            totals: Totals::default(),
             member_of: Vec::new(),
-            slowest: Slowest::default(),
-            thread: 0,
             rejected_token: None,
             window: Window::default(),
             calls: Vec::new(),
@@ -185,16 +206,13 @@ impl CallTable {
             generation: 0,
             open_count: 0,
             busy: vec![0; links],
-            renewals,
+            renewals: vec![Renewals::default(); links],
             watches: Vec::new(),
             watches_of_all: 0,
             expected,
-            events: 0,
             filling: false,
             fill_failure: None,
             successes: None,
-            succeeded: 0,
-            last_success_ns: 0,
             last_counted_ns: 0,
             recorder,
         }
@@ -249,11 +267,6 @@ impl CallTable {
         }
     }
 
-    /// Stores a renewal that was sent on its connection's stream.
-    pub(super) fn renewal_sent(&mut self, link: usize, token: u64) {
-        self.renewals[link].waiting.push_back(token);
-    }
-
     /// Returns the token of a connection's stream of renewals.
     pub(super) fn renewal_token(link: usize) -> u64 {
         RENEW_TOKEN | link as u64
@@ -263,14 +276,8 @@ impl CallTable {
     pub(super) fn open_watch(&mut self, link: usize, wanted: usize) -> u64 {
         self.watches.push(WatchStream {
             link,
-            seen: Vec::new(),
-            puts_seen: Vec::new(),
-            watchers: Vec::new(),
-            created: 0,
-            answered: 0,
             wanted,
-            lost: false,
-            asked: Vec::new(),
+            ..WatchStream::default()
         });
         WATCH_TOKEN | (self.watches.len() - 1) as u64
     }
@@ -287,8 +294,8 @@ impl CallTable {
     /// Starts counting events. Earlier ones belong to the fill of other threads.
     pub(super) fn begin_load(&mut self) {
         self.watches_of_all = self.watches.len();
-        for watch in &mut self.watches {
-            watch.puts_seen.fill(0);
+        for seen in self.watches.iter_mut().flat_map(|watch| &mut watch.seen) {
+            seen.puts = 0;
         }
     }
 
@@ -300,9 +307,8 @@ impl CallTable {
             .filter(lives)
             .flat_map(|watch| watch.watchers.iter().enumerate().map(move |at| (watch, at)))
             .map(|(watch, (watcher, own))| {
-                let puts = watch.puts_seen.get(watcher).copied().unwrap_or(0);
-                let (revision, _) = watch.seen.get(watcher).copied().unwrap_or((0, 0));
-                (own.0, self.expected.missing(*own, puts, revision))
+                let seen = watch.seen.get(watcher).copied().unwrap_or_default();
+                (own.0, self.expected.missing(*own, seen.puts, seen.last.0))
             })
     }
 
@@ -406,29 +412,19 @@ impl CallTable {
         let Some(call) = self.call(token) else {
             return;
         };
-        call.open = false;
-        let (operation, link, start_ns) = (call.asked.operation, call.link, call.start_ns);
         let verdict = call.verdict.take();
-        let (subject, revision) = (call.asked.subject, call.revision);
-        let (sent_ns, late) = (call.sent_ns, call.expires_ns <= now_ns);
-        self.write_down((token & 0xffff_ffff) as usize, Some(&end), now_ns);
-        self.free.push((token & 0xffff_ffff) as u32);
-        self.open_count -= 1;
-        self.busy[link] -= 1;
+        let (subject, revision, link) = (call.asked.subject, call.revision, call.link);
+        let late = call.expires_ns <= now_ns;
+        let attempt = &self.close((token & 0xffff_ffff) as usize, Some(&end), now_ns);
+        let operation = attempt.operation;
         match (end, verdict) {
             // Deadlines are checked only every few milliseconds, so the call may be late.
             (End::Ok, Some(Ok(_))) if late && !self.filling => {
-                self.timed_out(
-                    operation,
-                    Some((link, sent_ns)),
-                    start_ns..now_ns,
-                    TIMEOUT,
-                    "the response came after the timeout",
-                );
+                self.timed_out(attempt, TIMEOUT, "the response came after the timeout");
             }
             (End::Ok, Some(Ok(effect))) => {
-                self.succeeded += 1;
-                self.last_success_ns = now_ns;
+                self.totals.succeeded += 1;
+                self.totals.last_success_ns = now_ns;
                 if let Some(successes) = self.successes.as_ref().filter(|_| !self.filling) {
                     successes.add(now_ns);
                 }
@@ -437,36 +433,10 @@ impl CallTable {
                     self.expected
                         .acknowledged(operation.load, subject, revision);
                 }
-                if self.window.holds(start_ns) {
-                    self.last_counted_ns = now_ns;
-                    self.tally.done(operation, now_ns.saturating_sub(start_ns));
-                    if let Some(member) = self.member(Some(link)) {
-                        member.latency.record_ns(now_ns.saturating_sub(start_ns));
-                    }
-                    self.keep_times(operation, Some((link, sent_ns)), start_ns..now_ns);
-                    match effect {
-                        Effect::Done => {}
-                        Effect::Miss => self.tally.of(operation).misses += 1,
-                        Effect::Conflict => self.tally.of(operation).conflicts += 1,
-                    }
-                    if let Some(parts) = &mut self.parts {
-                        parts.lateness.record_ns(sent_ns.saturating_sub(start_ns));
-                        parts.service.record_ns(now_ns.saturating_sub(sent_ns));
-                    }
-                }
+                self.count_success(attempt, effect);
             }
-            (End::Ok, Some(Err(why))) => {
-                self.failed(operation, Some(link), start_ns, WRONG_ANSWER, &why)
-            }
-            (End::Ok, None) => {
-                self.failed(
-                    operation,
-                    Some(link),
-                    start_ns,
-                    WRONG_ANSWER,
-                    "an OK without a message",
-                );
-            }
+            (End::Ok, Some(Err(why))) => self.failed(attempt, WRONG_ANSWER, &why),
+            (End::Ok, None) => self.failed(attempt, WRONG_ANSWER, "an OK without a message"),
             (end, _) => {
                 let (code, text) = failure(&end);
                 if rejects_token(&text) {
@@ -478,15 +448,9 @@ impl CallTable {
                     End::Status(DEADLINE_EXCEEDED, _) | End::NoStatus(DEADLINE_EXCEEDED, _)
                 );
                 if late || has_expired || text.contains("request timed out") {
-                    self.timed_out(
-                        operation,
-                        Some((link, sent_ns)),
-                        start_ns..now_ns,
-                        &code,
-                        &text,
-                    );
+                    self.timed_out(attempt, &code, &text);
                 } else {
-                    self.failed(operation, Some(link), start_ns, &code, &text);
+                    self.failed(attempt, &code, &text);
                 }
             }
         }
@@ -499,7 +463,9 @@ impl CallTable {
 
     /// Ends the calls in flight at the end of the run.
     pub(super) fn give_up(&mut self, now_ns: u64) {
-        self.end_watches(now_ns);
+        if let Some(recorder) = &mut self.recorder {
+            (0..self.watches.len()).for_each(|stream| recorder.watch_ended(stream, now_ns));
+        }
         for (load, end_ns) in self.requests.overdue(self.window.until_ns) {
             if self.window.holds(end_ns) && end_ns <= now_ns {
                 let expiries = self.tally.of(PrefixKind {
@@ -511,73 +477,78 @@ impl CallTable {
             }
         }
         for place in 0..self.calls.len() {
-            if std::mem::take(&mut self.calls[place].open) {
-                self.write_down(place, None, now_ns);
+            if self.calls[place].open {
+                self.close(place, None, now_ns);
             }
         }
     }
 
-    /// Records the end of all watchers at the end of the run.
-    fn end_watches(&mut self, now_ns: u64) {
-        let Some(recorder) = &mut self.recorder else {
-            return;
-        };
-        for stream in 0..self.watches.len() {
-            recorder.watch_ended(stream, now_ns);
+    /// Frees the call at `place`, and records it with its end; `None` for a call without a response in time.
+    fn close(&mut self, place: usize, end: Option<&End>, now_ns: u64) -> Attempt {
+        let call = &mut self.calls[place];
+        call.open = false;
+        self.free.push(place as u32);
+        self.open_count -= 1;
+        self.busy[call.link] -= 1;
+        if let Some(recorder) = &mut self.recorder {
+            let (method, times) = (call.asked.method, (call.start_ns, now_ns));
+            let outcome = outcome(method, end, call.answer.as_deref());
+            recorder.over(call.link, method, &call.request, times, outcome);
+        }
+        Attempt {
+            operation: call.asked.operation,
+            sent: Some((call.link, call.sent_ns)),
+            waited_ns: call.start_ns..now_ns,
         }
     }
 
-    /// Records the call at `place` with its end; `None` for a call without a response in time.
-    fn write_down(&mut self, place: usize, end: Option<&End>, now_ns: u64) {
-        let Some(recorder) = &mut self.recorder else {
+    fn member(&mut self, attempt: &Attempt) -> Option<&mut OpResult> {
+        self.totals
+            .members
+            .get_mut(*self.member_of.get(attempt.sent?.0)?)
+    }
+
+    fn count_success(&mut self, attempt: &Attempt, effect: Effect) {
+        let Range { start, end } = attempt.waited_ns;
+        if !self.window.holds(start) {
             return;
-        };
-        let call = &self.calls[place];
-        let came = match (end, &call.answer) {
-            (Some(End::Ok), Some(message)) => CallEnd::Answer(message),
-            (Some(end), _) => CallEnd::End(end),
-            (None, _) => CallEnd::Nothing,
-        };
-        let times = (call.start_ns, now_ns);
-        recorder.over(call.link, call.asked.method, &call.request, times, &came);
+        }
+        self.last_counted_ns = end;
+        let counted = self.tally.of(attempt.operation);
+        counted.latency.record_ns(end.saturating_sub(start));
+        counted.misses += u64::from(effect == Effect::Miss);
+        counted.conflicts += u64::from(effect == Effect::Conflict);
+        if let Some(member) = self.member(attempt) {
+            member.latency.record_ns(end.saturating_sub(start));
+        }
+        self.keep_times(attempt);
+        if let (Some(parts), Some((_, sent_ns))) = (&mut self.totals.parts, attempt.sent) {
+            parts.lateness.record_ns(sent_ns.saturating_sub(start));
+            parts.service.record_ns(end.saturating_sub(sent_ns));
+        }
     }
 
-    fn member(&mut self, link: Option<usize>) -> Option<&mut OpResult> {
-        self.members.get_mut(*self.member_of.get(link?)?)
-    }
-
-    fn failed(
-        &mut self,
-        operation: PrefixKind,
-        link: Option<usize>,
-        start_ns: u64,
-        code: &str,
-        why: &str,
-    ) {
+    fn failed(&mut self, attempt: &Attempt, code: &str, why: &str) {
         if self.filling {
             self.fill_failure
                 .get_or_insert_with(|| format!("{code}: {why}"));
-        } else if self.window.holds(start_ns) || code == WRONG_ANSWER {
+        } else if self.window.holds(attempt.waited_ns.start) || code == WRONG_ANSWER {
             // A wrong response counts also outside the measured part.
-            self.tally.failed(operation, code, why);
-            if let Some(member) = self.member(link) {
+            self.tally.failed(attempt.operation, code, why);
+            if let Some(member) = self.member(attempt) {
                 member.add_error(code, why);
             }
         }
     }
 
-    /// Keeps a request for the search for causes. `sent` has its connection and the time of its sending.
-    fn keep_times(
-        &mut self,
-        operation: PrefixKind,
-        sent: Option<(usize, u64)>,
-        waited_ns: Range<u64>,
-    ) {
-        if !self.members.is_empty() {
-            self.slowest.add(Timed {
-                kind: operation.kind,
+    /// Keeps a request for the search for causes.
+    fn keep_times(&mut self, attempt: &Attempt) {
+        let (sent, waited_ns) = (attempt.sent, &attempt.waited_ns);
+        if !self.totals.members.is_empty() {
+            self.totals.slowest.add(Timed {
+                kind: attempt.operation.kind,
                 member: sent.map(|(link, _)| self.member_of[link]),
-                thread: self.thread,
+                thread: self.totals.thread,
                 due_ns: waited_ns.start,
                 sent_ns: sent.map_or(waited_ns.end, |(_, sent_ns)| sent_ns),
                 end_ns: waited_ns.end,
@@ -586,21 +557,14 @@ impl CallTable {
     }
 
     /// Counts a failure whose time from the planned start belongs in the percentiles.
-    fn timed_out(
-        &mut self,
-        operation: PrefixKind,
-        sent: Option<(usize, u64)>,
-        waited_ns: Range<u64>,
-        code: &str,
-        why: &str,
-    ) {
-        let link = sent.map(|(link, _)| link);
-        self.failed(operation, link, waited_ns.start, code, why);
-        if self.window.holds(waited_ns.start) {
-            self.keep_times(operation, sent, waited_ns.clone());
-            let waited_ns = waited_ns.end.saturating_sub(waited_ns.start);
-            self.tally.of(operation).add_timeout(waited_ns);
-            if let Some(member) = self.member(link) {
+    fn timed_out(&mut self, attempt: &Attempt, code: &str, why: &str) {
+        self.failed(attempt, code, why);
+        let Range { start, end } = attempt.waited_ns;
+        if self.window.holds(start) {
+            self.keep_times(attempt);
+            let waited_ns = end.saturating_sub(start);
+            self.tally.of(attempt.operation).add_timeout(waited_ns);
+            if let Some(member) = self.member(attempt) {
                 member.add_timeout(waited_ns);
             }
         }
@@ -609,7 +573,12 @@ impl CallTable {
     /// Counts an operation that was due and never sent.
     pub(super) fn never_sent(&mut self, operation: PrefixKind, waited_ns: Range<u64>) {
         let why = "the servers were too slow to accept it before the timeout";
-        self.timed_out(operation, None, waited_ns, "not sent", why);
+        let attempt = Attempt {
+            operation,
+            sent: None,
+            waited_ns,
+        };
+        self.timed_out(&attempt, "not sent", why);
     }
 
     /// Ends the expired calls, and gives their connections and streams to `cancel`.
@@ -620,28 +589,17 @@ impl CallTable {
         cancel: &mut impl FnMut(usize, u32),
     ) {
         for place in 0..self.calls.len() {
-            let call = &mut self.calls[place];
+            let call = &self.calls[place];
             if !call.open || call.expires_ns > now_ns {
                 continue;
             }
-            call.open = false;
-            let (operation, link, start_ns, stream) =
-                (call.asked.operation, call.link, call.start_ns, call.stream);
-            self.write_down(place, None, now_ns);
             // Renewals share a stream, which stays open. Late responses are ignored.
-            if operation.kind != Kind::Renew {
-                cancel(link, stream);
+            if call.asked.operation.kind != Kind::Renew {
+                cancel(call.link, call.stream);
             }
-            self.free.push(place as u32);
-            self.open_count -= 1;
-            self.busy[link] -= 1;
-            self.timed_out(
-                operation,
-                Some((link, self.calls[place].sent_ns)),
-                start_ns..now_ns,
-                TIMEOUT,
-                &format!("no response within {timeout_ms} ms"),
-            );
+            let attempt = self.close(place, None, now_ns);
+            let why = format!("no response within {timeout_ms} ms");
+            self.timed_out(&attempt, TIMEOUT, &why);
         }
     }
 
@@ -665,10 +623,8 @@ impl CallTable {
             self.tally.failed(events, "watch cancelled", &why);
             // The cancellation was already counted.
             let place = usize::try_from(response.watcher).unwrap_or(usize::MAX);
-            if let (Some(puts), Some(seen)) =
-                (watch.puts_seen.get_mut(place), watch.seen.get_mut(place))
-            {
-                (*puts, seen.0) = (u64::MAX, i64::MAX);
+            if let Some(seen) = watch.seen.get_mut(place) {
+                (seen.puts, seen.last.0) = (u64::MAX, i64::MAX);
             }
             return;
         }
@@ -680,14 +636,10 @@ impl CallTable {
         }
         // Watcher ids count from zero in each stream.
         if place >= watch.seen.len() {
-            watch
-                .seen
-                .resize(watch.wanted.max(place.min(watch.wanted) + 1), (0, 0));
-            watch.puts_seen.resize(watch.seen.len(), 0);
+            let count = watch.wanted.max(place.min(watch.wanted) + 1);
+            watch.seen.resize(count, Seen::default());
         }
-        let (Some(seen), Some(puts_seen)) =
-            (watch.seen.get_mut(place), watch.puts_seen.get_mut(place))
-        else {
+        let Some(Seen { last: seen, puts }) = watch.seen.get_mut(place) else {
             self.tally
                 .failed(events, WRONG_ANSWER, "an event for an unknown watcher");
             return;
@@ -703,7 +655,6 @@ impl CallTable {
                 self.tally.failed(events, WRONG_ANSWER, &why);
             }
             *seen = now_seen;
-            self.events += 1;
             if event.deleted {
                 let end_ns = self.requests.ended(events.load, event.key);
                 if let Some(end_ns) = end_ns.filter(|end_ns| self.window.holds(*end_ns)) {
@@ -713,7 +664,7 @@ impl CallTable {
                 }
                 continue;
             }
-            *puts_seen = puts_seen.saturating_add(1);
+            *puts = puts.saturating_add(1);
             let start_ns = stamped_start_ns(event.value).unwrap_or(u64::MAX);
             if self.window.holds(start_ns) && now_ns >= start_ns {
                 self.last_counted_ns = now_ns;
@@ -735,27 +686,11 @@ fn failure(end: &End) -> (String, String) {
 
 /// Returns gRPC's name of a code.
 fn code_name(code: u32) -> String {
-    const NAMES: [&str; 17] = [
-        "OK",
-        "Canceled",
-        "Unknown",
-        "InvalidArgument",
-        "DeadlineExceeded",
-        "NotFound",
-        "AlreadyExists",
-        "PermissionDenied",
-        "ResourceExhausted",
-        "FailedPrecondition",
-        "Aborted",
-        "OutOfRange",
-        "Unimplemented",
-        "Internal",
-        "Unavailable",
-        "DataLoss",
-        "Unauthenticated",
-    ];
-    match NAMES.get(code as usize) {
-        Some(name) => (*name).to_owned(),
+    match Code::ALL.into_iter().find(|known| *known as u32 == code) {
+        Some(known) => format!("{known:?}"),
+        // Kontiki never sends these two.
+        None if code == 6 => "AlreadyExists".to_owned(),
+        None if code == 10 => "Aborted".to_owned(),
         None => format!("code {code}"),
     }
 }
@@ -861,12 +796,12 @@ mod tests {
     #[test]
     fn parts_of_the_latency() {
         let (mut calls, mut request) = (calls(), Vec::new());
-        calls.parts = Some(Box::default());
+        calls.totals.parts = Some(Box::default());
         let asked = calls.requests.next(100, &mut request);
         let token = calls.open(asked, &request, 0, 100, 130..1_000);
         calls.handle(0, Event::Message(token, &acknowledgement(2)), 600);
         calls.handle(0, Event::Ended(token, End::Ok), 600);
-        let parts = calls.parts.expect("it was set");
+        let parts = calls.totals.parts.expect("it was set");
         let all = [
             &calls.tally.of(asked.operation).latency,
             &parts.lateness,

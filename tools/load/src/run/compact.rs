@@ -1,6 +1,6 @@
 //! Regular compactions through the public API, so that the store stays small during a long run.
 
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use kontiki_harness::messages::{CompactionRequest, StatusResponse};
@@ -33,7 +33,9 @@ impl Compactions {
         {
             return;
         }
-        match wanted.and_then(|revision| compact(endpoint, access, revision).map(|()| revision)) {
+        match wanted
+            .and_then(|revision| compact(endpoint, access, revision, false).map(|()| revision))
+        {
             Ok(revision) => {
                 self.done += 1;
                 self.revision = revision;
@@ -46,37 +48,33 @@ impl Compactions {
     }
 }
 
-/// Compacts up to the `wanted` revision after every interval, through the members in turn, until the sender of `end` is
-/// dropped.
-pub(crate) fn compact_regularly(
+/// Calls `load`. Meanwhile compacts up to the `wanted` revision after every interval, through the members in turn.
+pub(crate) fn compact_beside(
     endpoints: &[Endpoint],
     access: &Access,
     every: Duration,
-    mut wanted: impl FnMut(&Endpoint) -> Result<i64, CallError>,
-    end: &Receiver<()>,
+    mut wanted: impl FnMut(&Endpoint) -> Result<i64, CallError> + Send,
+    load: impl FnOnce(),
 ) -> Compactions {
     let mut compactions = Compactions::default();
-    for endpoint in endpoints.iter().cycle() {
-        if end.recv_timeout(every) != Err(RecvTimeoutError::Timeout) {
-            break;
-        }
-        compactions.advance(endpoint, access, wanted(endpoint));
-    }
+    std::thread::scope(|scope| {
+        // Dropping the sender ends the compactions, even during a panic.
+        let (_running, end) = mpsc::sync_channel::<()>(0);
+        let is_due = move |_: &_| end.recv_timeout(every) == Err(RecvTimeoutError::Timeout);
+        scope.spawn(|| {
+            for endpoint in endpoints.iter().cycle().take_while(is_due) {
+                compactions.advance(endpoint, access, wanted(endpoint));
+            }
+        });
+        load();
+    });
     compactions
-}
-
-/// Fails if the run should compact, but cannot. Discards no history.
-pub(super) fn check(spec: &RunSpec, found: &Survey) -> Result<(), RunError> {
-    match spec.compact_every {
-        Some(_) => check_compaction(spec, found, "--compact-every"),
-        None => Ok(()),
-    }
 }
 
 /// Fails if compactions would not free the history of the run's keys. `flag` has asked for them.
 pub(crate) fn check_compaction(spec: &RunSpec, found: &Survey, flag: &str) -> Result<(), RunError> {
     let member = &found.up[0];
-    let shard = compact(&member.endpoint, &spec.access, 0)
+    let shard = compact(&member.endpoint, &spec.access, 0, false)
         .and_then(|()| member.prefix_shard(&spec.access, &spec.workload.prefix, PATIENCE));
     Err(RunError::Preparation(match shard {
         Ok(None) => return Ok(()),
@@ -103,23 +101,14 @@ pub(super) fn during(
     };
     let endpoints = Vec::from_iter(found.up.iter().map(|member| member.endpoint.clone()));
     let (access, mut previous) = (&spec.access, found.up[0].revision());
-    let compactions = std::thread::scope(|scope| {
-        let (running, end) = mpsc::sync_channel(0);
-        let compactor = scope.spawn(move || {
-            let wanted = |endpoint: &Endpoint| {
-                revision_at(endpoint, access).map(|now| std::mem::replace(&mut previous, now))
-            };
-            let mut compactions = compact_regularly(&endpoints, access, every, wanted, &end);
-            if compactions.done == 0 {
-                // Otherwise a series of runs that are shorter than the interval would never compact.
-                compactions.advance(&endpoints[0], access, Ok(previous));
-            }
-            compactions
-        });
-        load(result);
-        drop(running);
-        compactor.join().expect("compacting does not panic")
-    });
+    let wanted = |endpoint: &Endpoint| {
+        revision_at(endpoint, access).map(|now| std::mem::replace(&mut previous, now))
+    };
+    let mut compactions = compact_beside(&endpoints, access, every, wanted, || load(result));
+    if compactions.done == 0 {
+        // Otherwise a series of runs that are shorter than the interval would never compact.
+        compactions.advance(&endpoints[0], access, Ok(previous));
+    }
     let Compactions {
         done,
         revision,
@@ -137,7 +126,7 @@ pub(super) fn during(
 
 /// Discards all history, and waits until its space is free.
 pub(crate) fn compact_all(endpoint: &Endpoint, access: &Access) -> Result<(), CallError> {
-    request(endpoint, access, revision_at(endpoint, access)?, true)
+    compact(endpoint, access, revision_at(endpoint, access)?, true)
 }
 
 fn revision_at(endpoint: &Endpoint, access: &Access) -> Result<i64, CallError> {
@@ -145,11 +134,7 @@ fn revision_at(endpoint: &Endpoint, access: &Access) -> Result<i64, CallError> {
     Ok(status.header.unwrap_or_default().revision)
 }
 
-fn compact(endpoint: &Endpoint, access: &Access, revision: i64) -> Result<(), CallError> {
-    request(endpoint, access, revision, false)
-}
-
-fn request(
+fn compact(
     endpoint: &Endpoint,
     access: &Access,
     revision: i64,

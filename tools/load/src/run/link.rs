@@ -2,10 +2,11 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use rustix::event::{PollFd, PollFlags, epoll};
-use rustix::fd::{AsFd, OwnedFd};
+use rustix::fd::OwnedFd;
 use rustls::ClientConfig;
 
 use crate::wire::{CallOptions, Connection, Endpoint, Event, READ_BYTES, Received, Sent, Socket};
@@ -36,6 +37,8 @@ enum State {
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) place: Destination,
+    /// Poller of the thread, and the number by which it knows this connection.
+    poller: Rc<OwnedFd>,
     number: u64,
     state: State,
     socket: Option<Socket>,
@@ -49,8 +52,14 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub(super) fn new(number: usize, place: Destination, quota: usize) -> Link {
+    pub(super) fn new(
+        number: usize,
+        place: Destination,
+        quota: usize,
+        poller: Rc<OwnedFd>,
+    ) -> Link {
         Link {
+            poller,
             number: number as u64,
             state: State::Down { again_ns: 0 },
             socket: None,
@@ -80,29 +89,25 @@ impl Link {
     }
 
     /// Reconnects a lost connection after the pause.
-    pub(super) fn revive(&mut self, poller: &OwnedFd, now_ns: u64) {
+    pub(super) fn revive(&mut self, now_ns: u64) {
         let State::Down { again_ns } = self.state else {
             return;
         };
         if now_ns < again_ns {
             return;
         }
-        match self.connect(poller) {
+        match self.connect() {
             Ok(()) => self.state = State::Connecting,
-            Err(error) => self.fall(poller, now_ns, &error.to_string(), &mut |_, _| {}),
+            Err(error) => self.fall(now_ns, &error.to_string(), &mut |_, _| {}),
         }
     }
 
-    fn connect(&mut self, poller: &OwnedFd) -> io::Result<()> {
+    fn connect(&mut self) -> io::Result<()> {
         let place = &self.place;
         let socket = Socket::connect(&place.endpoint, place.address, place.tls.as_ref())?;
         let both = epoll::EventFlags::IN | epoll::EventFlags::OUT;
-        epoll::add(
-            poller,
-            socket.as_fd(),
-            epoll::EventData::new_u64(self.number),
-            both,
-        )?;
+        let data = epoll::EventData::new_u64(self.number);
+        epoll::add(&self.poller, &socket, data, both)?;
         self.connection = Connection::new(&place.options);
         self.socket = Some(socket);
         self.stuck = true;
@@ -112,13 +117,12 @@ impl Link {
     /// Handles a socket that is readable, writable or broken.
     pub(super) fn ready(
         &mut self,
-        poller: &OwnedFd,
         clock: &impl Fn() -> u64,
         buffer: &mut [u8],
         sink: &mut impl FnMut(Event<'_>, u64),
     ) {
         if let Err(why) = self.progress(clock, buffer, sink) {
-            self.fall(poller, clock(), &why, sink);
+            self.fall(clock(), &why, sink);
         } else if self.down.is_some() && self.is_up() {
             self.down = None;
         }
@@ -160,7 +164,6 @@ impl Link {
     /// Sends the buffered bytes, once in each turn.
     pub(super) fn flush(
         &mut self,
-        poller: &OwnedFd,
         clock: &impl Fn() -> u64,
         sink: &mut impl FnMut(Event<'_>, u64),
     ) {
@@ -172,32 +175,24 @@ impl Link {
         }
         let sent = socket.send(self.connection.out());
         let changed = match sent {
-            Err(error) => return self.fall(poller, clock(), &error.to_string(), sink),
+            Err(error) => return self.fall(clock(), &error.to_string(), sink),
             Ok(sent) => std::mem::replace(&mut self.stuck, sent == Sent::Part) != self.stuck,
         };
         if changed {
-            let flags = match self.stuck {
-                true => epoll::EventFlags::IN | epoll::EventFlags::OUT,
-                false => epoll::EventFlags::IN,
-            };
+            let mut flags = epoll::EventFlags::IN;
+            flags.set(epoll::EventFlags::OUT, self.stuck);
             let data = epoll::EventData::new_u64(self.number);
-            if let Err(error) = epoll::modify(poller, socket.as_fd(), data, flags) {
-                self.fall(poller, clock(), &error.to_string(), sink);
+            if let Err(error) = epoll::modify(&self.poller, &*socket, data, flags) {
+                self.fall(clock(), &error.to_string(), sink);
             }
         }
     }
 
     /// Ends the calls of a lost connection, and schedules the next attempt.
-    pub(super) fn fall(
-        &mut self,
-        poller: &OwnedFd,
-        now_ns: u64,
-        why: &str,
-        sink: &mut impl FnMut(Event<'_>, u64),
-    ) {
+    pub(super) fn fall(&mut self, now_ns: u64, why: &str, sink: &mut impl FnMut(Event<'_>, u64)) {
         if let Some(socket) = self.socket.take() {
             // Closing removes it too, unless another process holds a copy of the descriptor.
-            let _ = epoll::delete(poller, socket.as_fd());
+            let _ = epoll::delete(&self.poller, &socket);
         }
         let why = format!("{}: {why}", self.place.endpoint);
         self.connection.fail(&why, &mut |event| sink(event, now_ns));

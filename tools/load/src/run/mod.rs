@@ -42,16 +42,16 @@ use crate::shape::Shape;
 use crate::wire::{Access, CallError, CallOptions, Endpoint};
 use crate::workload::{Kind, WorkloadSpec};
 
-use calls::{SECOND_NS, Window};
+use calls::{SECOND_NS, Totals, Window};
 use edges::Edges;
 use link::Destination;
 use quota::Allowance;
 use record::Recorder;
-use worker::{Ending, Plan, Worker, WorkerEvent};
+use worker::{Plan, Worker, WorkerEvent};
 
 pub(crate) use calls::WRONG_ANSWER;
 pub use compact::Compactions;
-pub(crate) use compact::{check_compaction, compact_all, compact_regularly};
+pub(crate) use compact::{check_compaction, compact_all, compact_beside};
 pub(crate) use quota::{Gauge, put_bytes};
 pub use ramp::ramp;
 pub(crate) use ramp::{RateOrder, search};
@@ -242,6 +242,24 @@ pub fn run(spec: &RunSpec, stop: &Arc<AtomicBool>) -> Result<RunResult, RunError
     }
 }
 
+/// Runs the next load of a series. If it cannot begin, the last run ends early with the words `missing`.
+pub(crate) fn run_next(
+    runs: &mut [RunResult],
+    spec: &RunSpec,
+    stop: &Arc<AtomicBool>,
+    missing: &str,
+) -> Result<Option<RunResult>, RunError> {
+    let next = match stop.load(Ordering::Relaxed) {
+        true => Err(RunError::Preparation("interrupted".into())),
+        false => run(spec, stop),
+    };
+    if let (Err(error), Some(last)) = (&next, runs.last_mut()) {
+        last.end_early(format!("{missing}: {error}"));
+        return Ok(None);
+    }
+    next.map(Some)
+}
+
 /// Run on a thread of its own.
 pub(crate) struct Background(JoinHandle<Result<RunResult, RunError>>);
 
@@ -315,7 +333,9 @@ pub(crate) fn run_told(
     for why in &found.down {
         note(format_args!("kontiki-load: skipping an endpoint: {why}"));
     }
-    compact::check(spec, &found)?;
+    if spec.compact_every.is_some() {
+        check_compaction(spec, &found, "--compact-every")?;
+    }
     let shard = found.shard_of(spec);
     let mut watched = Watched::new(&spec.server_pids)?;
     let places = destinations(spec, &found)?;
@@ -548,7 +568,7 @@ struct Coordinator<'a> {
     /// Number of threads that have handed over each second; complete seconds are removed.
     handed_over: BTreeMap<u32, usize>,
     collector: Collector,
-    endings: Vec<Ending>,
+    endings: Vec<Totals>,
     result: &'a mut RunResult,
     /// Time of an early end.
     stopped_ns: Option<u64>,
@@ -593,25 +613,21 @@ impl Coordinator<'_> {
         if result.is_empty() {
             result.end_early("no operation was measured; raise --duration or --rate");
         }
-        for parts in endings.clone().filter_map(|ending| ending.parts.as_ref()) {
-            result.parts.get_or_insert_default().add(parts);
-        }
-        for ending in endings.clone() {
-            for (member, requests) in result.members.iter_mut().zip(&ending.members) {
-                member.requests.merge(requests);
-            }
-        }
-        let succeeded: u64 = endings.map(|ending| ending.succeeded).sum();
+        let succeeded: u64 = endings.clone().map(|ending| ending.succeeded).sum();
         let parameters = &mut result.workload.parameters;
         parameters.insert(SUCCEEDED_ALL.to_owned(), succeeded.to_string());
-        result.host = self
-            .endings
-            .iter()
+        result.host = endings
             .map(|ending| ending.stalls.host)
             .reduce(Host::with_thread);
         let mut evidence = Evidence::default();
         evidence.from_ns = window.from_ns;
         for ending in self.endings {
+            if let Some(parts) = &ending.parts {
+                result.parts.get_or_insert_default().add(parts);
+            }
+            for (member, requests) in result.members.iter_mut().zip(&ending.members) {
+                member.requests.merge(requests);
+            }
             evidence.add_thread(ending.thread, ending.slowest, ending.stalls);
         }
         evidence
@@ -733,9 +749,8 @@ impl Coordinator<'_> {
                 interval.count()
             );
         }
-        match self.collector.errors() {
-            0 => {}
-            errors => line += &format!("  {errors} errors"),
+        if let errors @ 1.. = self.collector.errors() {
+            line += &format!("  {errors} errors");
         }
         note(line);
     }

@@ -146,15 +146,6 @@ pub(super) struct Recorder {
     living: BTreeSet<(usize, i64)>,
 }
 
-pub(super) enum CallEnd<'a> {
-    /// Message of a response.
-    Answer(&'a [u8]),
-    /// End without a message.
-    End(&'a End),
-    /// No response in time.
-    Nothing,
-}
-
 impl Recorder {
     pub(super) fn new(recorder: RecordBuffer<File>, first_client: u32) -> Recorder {
         Recorder {
@@ -171,13 +162,12 @@ impl Recorder {
         method: Method,
         request: &[u8],
         times: (u64, u64),
-        came: &CallEnd<'_>,
+        outcome: Outcome,
     ) {
         // Requests come from this program, and can be decoded.
         let Some(request) = history::request(method.path(), request) else {
             return;
         };
-        let outcome = outcome(method, came);
         self.recorder.operation(&Operation {
             client: self.first_client + link as u32,
             invoked: times.0,
@@ -218,11 +208,9 @@ impl Recorder {
 
     /// Records the end of all open watchers of a stream.
     pub(super) fn watch_ended(&mut self, stream: usize, at: u64) {
-        let left = (stream, i64::MIN)..=(stream, i64::MAX);
-        let left: Vec<_> = self.living.range(left).copied().collect();
-        for watcher in left {
-            self.living.remove(&watcher);
-            self.watch(stream, watcher.1, at, WatchNotice::Ended);
+        let own = (stream, i64::MIN)..=(stream, i64::MAX);
+        for (_, watch) in Vec::from_iter(self.living.extract_if(own, |_| true)) {
+            self.watch(stream, watch, at, WatchNotice::Ended);
         }
     }
 
@@ -239,14 +227,12 @@ impl Recorder {
 
 /// Returns the outcome of an operation. Only the server's own status, or a refused stream, proves that there was no
 /// effect. A reset or a proxy's response does not.
-fn outcome(method: Method, came: &CallEnd<'_>) -> Outcome {
-    match came {
-        CallEnd::Answer(message) => Outcome::of_answer(method.path(), *message),
-        CallEnd::End(End::Status(code, message)) => Outcome::of_status(*code, message),
-        CallEnd::End(End::NotTaken(_)) => Outcome::not_taken(),
-        CallEnd::End(End::Ok | End::NoStatus(..) | End::Broken(_)) | CallEnd::Nothing => {
-            Outcome::Unknown
-        }
+pub(super) fn outcome(method: Method, end: Option<&End>, answer: Option<&[u8]>) -> Outcome {
+    match (end, answer) {
+        (Some(End::Ok), Some(message)) => Outcome::of_answer(method.path(), message),
+        (Some(End::Status(code, message)), _) => Outcome::of_status(*code, message),
+        (Some(End::NotTaken(_)), _) => Outcome::not_taken(),
+        (Some(End::Ok | End::NoStatus(..) | End::Broken(_)) | None, _) => Outcome::Unknown,
     }
 }
 
@@ -318,25 +304,26 @@ mod tests {
     /// Goal: only the server's own word makes an operation certainly without effect.
     #[test]
     fn certain_outcomes() {
-        let check = |came: CallEnd<'_>, expected: Outcome| {
-            assert_eq!(outcome(Method::Put, &came), expected);
+        let check = |end: Option<&End>, expected: Outcome| {
+            assert_eq!(outcome(Method::Put, end, None), expected);
         };
         for code in [7, 8, 12, 16] {
             let text = || "no".to_owned();
             let refused = Outcome::Refused(Refusal::Code(code));
-            check(CallEnd::End(&End::Status(code, text())), refused);
-            check(CallEnd::End(&End::NoStatus(code, text())), Outcome::Unknown);
+            check(Some(&End::Status(code, text())), refused);
+            check(Some(&End::NoStatus(code, text())), Outcome::Unknown);
         }
         let not_taken = Outcome::Refused(Refusal::Code(14));
-        check(CallEnd::End(&End::NotTaken("farewell".into())), not_taken);
-        check(CallEnd::End(&End::Broken("gone".into())), Outcome::Unknown);
-        check(CallEnd::Nothing, Outcome::Unknown);
+        check(Some(&End::NotTaken("farewell".into())), not_taken);
+        check(Some(&End::Broken("gone".into())), Outcome::Unknown);
+        check(None, Outcome::Unknown);
         // A put's answer with revision 5 in its header.
         let answered = Outcome::Ok {
             revision: 5,
             answer: Answer::Put(PutAnswer::default()),
         };
-        check(CallEnd::Answer(&[0x0a, 2, 0x18, 5]), answered);
-        check(CallEnd::Answer(&[0x0a, 9]), Outcome::Unknown);
+        let of = |answer: &[u8]| outcome(Method::Put, Some(&End::Ok), Some(answer));
+        assert_eq!(of(&[0x0a, 2, 0x18, 5]), answered);
+        assert_eq!(of(&[0x0a, 9]), Outcome::Unknown);
     }
 }

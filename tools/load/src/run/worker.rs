@@ -6,6 +6,7 @@
 use std::io;
 use std::num::NonZeroU64;
 use std::ops::Range;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::SyncSender;
@@ -15,14 +16,14 @@ use rustix::event::{Timespec, epoll, poll};
 use rustix::fd::OwnedFd;
 use rustix::io::Errno;
 
-use crate::measure::{STALL_NS_MIN, Sample, Schedstat, Slowest, Stalls};
-use crate::result::{LatencyParts, OpResult};
+use crate::measure::{STALL_NS_MIN, Sample, Schedstat};
+use crate::result::OpResult;
 use crate::shape::{Schedule, Shape};
-use crate::wire::{Endpoint, Event, Method, READ_BYTES, Started};
+use crate::wire::{Endpoint, Event, Method, READ_BYTES};
 use crate::workload::{Kind, RequestGenerator, RequestInfo, Revisions};
 
 use super::RunSpec;
-use super::calls::{CallTable, SECOND_NS, Window};
+use super::calls::{CallTable, Totals, Window};
 use super::edges::Edges;
 use super::expected::ExpectedEvents;
 use super::link::{Destination, Link};
@@ -115,26 +116,7 @@ pub(super) enum WorkerEvent {
     Lost(String),
     /// The thread could not begin. No other message follows.
     Failed(String),
-    Finished(Box<Ending>),
-}
-
-#[derive(Debug)]
-pub(super) struct Ending {
-    /// Number of the thread.
-    pub(super) thread: usize,
-    /// Successful operations, with fill and warm-up.
-    pub(super) succeeded: u64,
-    pub(super) last_success_ns: u64,
-    /// Reasons of connections that are down at the end.
-    pub(super) down: Vec<String>,
-    /// Whether operations have waited for the allowance, and the reason if it has ended them.
-    pub(super) has_waited: bool,
-    pub(super) refusal: Option<String>,
-    pub(super) parts: Option<Box<LatencyParts>>,
-    /// Requests by member.
-    pub(super) members: Vec<OpResult>,
-    pub(super) slowest: Slowest,
-    pub(super) stalls: Stalls,
+    Finished(Box<Totals>),
 }
 
 pub(super) struct Worker {
@@ -144,10 +126,9 @@ pub(super) struct Worker {
     /// Number of operations that this thread may still start.
     operations_left: usize,
     allowance: Option<Allowance>,
-    poller: OwnedFd,
+    poller: Rc<OwnedFd>,
     links: Vec<Link>,
     calls: CallTable,
-    stalls: Stalls,
     schedstat: Schedstat,
     /// Connections with unsent data or free capacity in this turn.
     touched: Vec<usize>,
@@ -197,9 +178,11 @@ impl Worker {
             Shape::Closed { in_flight } => in_flight,
             Shape::Open { .. } => 0,
         };
+        let poller = Rc::new(epoll::create(epoll::CreateFlags::CLOEXEC)?);
         let links = plan.links_of(number).enumerate().map(|(link, of_all)| {
             let place = plan.places[of_all % plan.places.len()].clone();
-            Link::new(link, place, plan.spread().items_of(of_all, in_flight).len())
+            let quota = plan.spread().items_of(of_all, in_flight).len();
+            Link::new(link, place, quota, Rc::clone(&poller))
         });
         let links: Vec<Link> = links.collect();
         let requests = RequestGenerator::new(
@@ -210,10 +193,10 @@ impl Worker {
         );
         let mut calls = CallTable::new(requests, links.len(), Arc::clone(&plan.expected), recorder);
         calls.successes.clone_from(&spec.successes);
-        calls.thread = number;
+        calls.totals.thread = number;
         if spec.reports_members {
             calls.member_of = links.iter().map(|link| link.place.member).collect();
-            calls.members = vec![OpResult::new(""); spec.endpoints.len()];
+            calls.totals.members = vec![OpResult::new(""); spec.endpoints.len()];
         }
         Ok(Worker {
             number,
@@ -221,9 +204,8 @@ impl Worker {
                 .operations_max
                 .map_or(usize::MAX, |all| own(all as usize)),
             allowance: plan.allowance.clone(),
-            poller: epoll::create(epoll::CreateFlags::CLOEXEC)?,
+            poller,
             calls,
-            stalls: Stalls::default(),
             schedstat: Schedstat::open(),
             touched: (0..links.len()).collect(),
             links,
@@ -302,15 +284,13 @@ impl Worker {
                 Phase::Fill => self.lost(now_ns),
                 _ => u128::from(now_ns - begin_ns) > time_max.as_nanos(),
             };
-            let refused = self.links.iter().find_map(|link| match &link.down {
+            for link in &self.links {
                 // A connection that is refused at the beginning is an error: no server listens.
-                Some((0, why)) if why.starts_with(&link.place.endpoint.to_string()) => {
-                    Some(why.clone())
+                if let (Phase::Connect, Some((0, why))) = (&phase, &link.down)
+                    && why.starts_with(&link.place.endpoint.to_string())
+                {
+                    return Err(why.clone());
                 }
-                _ => None,
-            });
-            if let Some(why) = refused.filter(|_| matches!(phase, Phase::Connect)) {
-                return Err(why);
             }
             if patience {
                 return Err(self.why_down().unwrap_or_else(|| "timed out".into()));
@@ -325,7 +305,7 @@ impl Worker {
         window: Window,
         stop: &AtomicBool,
         notes: &SyncSender<WorkerEvent>,
-    ) -> Ending {
+    ) -> Totals {
         self.allowance
             .take_if(|_| !self.plan.spec.workload.writes());
         if let Some(allowance) = &mut self.allowance {
@@ -346,7 +326,7 @@ impl Worker {
                 Some(Schedule::new(rate, poisson, worker, worker_count, begin_ns))
             }
         };
-        self.calls.parts = schedule.is_some().then(Box::default);
+        self.calls.totals.parts = schedule.is_some().then(Box::default);
         let mut phase = Phase::Load(schedule);
         let mut until_ns = window.until_ns;
         let timeout_ns = self.plan.spec.timeout.as_nanos() as u64;
@@ -423,22 +403,12 @@ impl Worker {
         self.end_turn(end_ns..end_ns);
         self.calls.give_up(end_ns);
         let _ = notes.send(WorkerEvent::Sample(self.calls.tally.hand_over(self.second)));
-        Ending {
-            thread: self.number,
+        let down = self.links.iter().filter_map(|link| link.down.clone());
+        Totals {
+            down: down.map(|(_, why)| why).collect(),
             has_waited: self.allowance.as_ref().is_some_and(|it| it.has_waited),
             refusal: self.refusal().filter(|_| self.operations_left > 0),
-            slowest: std::mem::take(&mut self.calls.slowest),
-            stalls: std::mem::take(&mut self.stalls),
-            parts: self.calls.parts.take(),
-            members: std::mem::take(&mut self.calls.members),
-            succeeded: self.calls.succeeded,
-            last_success_ns: self.calls.last_success_ns,
-            down: self
-                .links
-                .iter()
-                .filter_map(|link| link.down.clone())
-                .map(|(_, why)| why)
-                .collect(),
+            ..std::mem::take(&mut self.calls.totals)
         }
     }
 
@@ -481,10 +451,7 @@ impl Worker {
             self.end_turn(now_ns..now_ns + wait_ns);
             wait_ns = wait_ns.saturating_sub(self.plan.now_ns() - now_ns);
         }
-        let timeout = Timespec {
-            tv_sec: (wait_ns / SECOND_NS) as i64,
-            tv_nsec: (wait_ns % SECOND_NS) as i64,
-        };
+        let timeout = Timespec::try_from(Duration::from_nanos(wait_ns)).expect("at most a tick");
         match self.wait(&timeout) {
             Ok(()) | Err(Errno::INTR) => {}
             Err(error) => {
@@ -497,15 +464,15 @@ impl Worker {
             let calls = &mut self.calls;
             let clock = || self.plan.now_ns();
             let mut sink = |event: Event<'_>, at_ns| calls.handle(number, event, at_ns);
-            self.links[number].ready(&self.poller, &clock, &mut self.buffer, &mut sink);
+            self.links[number].ready(&clock, &mut self.buffer, &mut sink);
         }
         Ok(())
     }
 
     /// Looks for a stall of this thread. Call it after the sends, so that it delays none.
     fn end_turn(&mut self, wait_ns: Range<u64>) {
-        self.stalls
-            .end_turn(self.calls.window.from_ns, wait_ns, || self.schedstat.read());
+        let (from_ns, stalls) = (self.calls.window.from_ns, &mut self.calls.totals.stalls);
+        stalls.end_turn(from_ns, wait_ns, || self.schedstat.read());
     }
 
     /// Waits for sockets, and leaves the ready connections in `touched`.
@@ -550,7 +517,7 @@ impl Worker {
             }
             let connecting = &mut connecting[link.place.member];
             if *connecting < connecting_max && !link.is_connecting() {
-                link.revive(&self.poller, now_ns);
+                link.revive(now_ns);
                 *connecting += usize::from(link.is_connecting());
             }
         }
@@ -687,34 +654,25 @@ impl Worker {
         let connection = &mut self.links[number].connection;
         if asked.operation.kind == Kind::Renew {
             let renewals = &mut self.calls.renewals[number];
+            let own = CallTable::renewal_token(number);
             match renewals.stream {
                 Some(stream) => connection.send(stream, &self.request),
-                None => {
-                    let token = CallTable::renewal_token(number);
-                    if let Started::On(stream) =
-                        connection.start(asked.method, &self.request, false, token)
-                    {
-                        renewals.stream = Some(stream);
-                    }
-                }
+                None => renewals.stream = connection.start(asked.method, &self.request, false, own),
             }
-            self.calls.renewal_sent(number, token);
-        } else if let Started::On(stream) =
-            connection.start(asked.method, &self.request, true, token)
-        {
+            renewals.waiting.push_back(token);
+        } else if let Some(stream) = connection.start(asked.method, &self.request, true, token) {
             self.calls.sent(token, stream);
         }
     }
 
     /// Sends the buffered data of the touched connections.
     fn flush(&mut self) {
-        for place in 0..self.touched.len() {
-            let number = self.touched[place];
+        for &number in &self.touched {
             let calls = &mut self.calls;
             // Only a failed send needs the time.
             let clock = || self.plan.now_ns();
             let mut sink = |event: Event<'_>, at_ns| calls.handle(number, event, at_ns);
-            self.links[number].flush(&self.poller, &clock, &mut sink);
+            self.links[number].flush(&clock, &mut sink);
         }
     }
 
@@ -751,10 +709,10 @@ impl Worker {
                 self.calls.watch_asked(token, next, &self.request);
                 match on {
                     Some(stream) => connection.send(stream, &self.request),
-                    None => match connection.start(Method::Watch, &self.request, false, token) {
-                        Started::On(stream) => on = Some(stream),
-                        Started::Later => break,
-                    },
+                    None => on = connection.start(Method::Watch, &self.request, false, token),
+                }
+                if on.is_none() {
+                    break;
                 }
             }
         }

@@ -17,7 +17,7 @@ use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::{Cluster, ClusterOptions, SyncThrottle};
-use crate::experiment::{Experiment, Found, Setup, check_stop};
+use crate::experiment::{Experiment, Setup, check_stop};
 use crate::flags::{Failure, at_least, check_rate, duration, within};
 use crate::measure::rss_bytes;
 use crate::output::note;

@@ -89,15 +89,6 @@ pub enum Event<'a> {
     Ended(u64, End),
 }
 
-/// Result of [`Connection::start`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Started {
-    /// Started on this stream.
-    On(u32),
-    /// Not started: the server's limit of streams is reached, or too many bytes are unsent.
-    Later,
-}
-
 /// Fatal error of the connection, in words.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault(pub String);
@@ -173,14 +164,13 @@ impl Connection {
         self.http2.may_open() && self.http2.unsent_bytes() < UNSENT_BYTES_MAX
     }
 
-    /// Starts a call with its first message; `last` if no other one follows.
-    pub fn start(&mut self, method: Method, message: &[u8], last: bool, token: u64) -> Started {
+    /// Starts a call with its first message; `last` if no other one follows. Returns its stream, or `None` if
+    /// the server's limit of streams is reached, or too many bytes are unsent.
+    pub fn start(&mut self, method: Method, message: &[u8], last: bool, token: u64) -> Option<u32> {
         if !self.takes_calls() {
-            return Started::Later;
+            return None;
         }
-        let Some(id) = self.open(method, token) else {
-            return Started::Later;
-        };
+        let id = self.open(method, token)?;
         self.framed.clear();
         response::put_message(&mut self.framed, message);
         let sent = self.http2.send_data(id, &self.framed, last);
@@ -193,7 +183,7 @@ impl Connection {
             };
             self.rests.insert(id, rest);
         }
-        Started::On(id)
+        Some(id)
     }
 
     fn open(&mut self, method: Method, token: u64) -> Option<u32> {

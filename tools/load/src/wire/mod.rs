@@ -14,7 +14,7 @@ mod socket;
 
 pub use access::{Access, CallError};
 pub(crate) use access::{address, rejects_token};
-pub use connection::{CallOptions, Connection, Event, Fault, Method, Started};
+pub use connection::{CallOptions, Connection, Event, Fault, Method};
 pub use kontiki_client::Url as Endpoint;
 pub(crate) use kontiki_client::metrics::Metrics;
 pub(crate) use metrics::MemberFacts;

@@ -84,10 +84,7 @@ impl Socket {
 
     /// Returns the error of a failed connection attempt. Called when the socket becomes writable for the first time.
     pub fn connected(&self) -> io::Result<()> {
-        match self.stream.take_error()? {
-            Some(error) => Err(error),
-            None => Ok(()),
-        }
+        self.stream.take_error()?.map_or(Ok(()), Err)
     }
 
     /// Reads the available data. Errors include a server certificate that is not trusted.

@@ -82,7 +82,7 @@ fn answers_in_pieces() {
     let expected = ["Message(9, [104, 101, 108, 108, 111])", "Ended(9, Ok)"];
     for size in 1..=bytes.len() {
         let mut connection = ready(&setting(INITIAL_WINDOW_SIZE, 65_535));
-        assert_eq!(connection.start(Method::Put, b"x", true, 9), Started::On(1));
+        assert_eq!(connection.start(Method::Put, b"x", true, 9), Some(1));
         let mut seen = Vec::new();
         for piece in bytes.chunks(size) {
             let (events, result) = received(&mut connection, piece);
@@ -116,9 +116,9 @@ fn windows() {
 #[test]
 fn limits_and_farewell() {
     let mut connection = ready(&setting(MAX_CONCURRENT_STREAMS, 2));
-    assert_eq!(connection.start(Method::Put, b"", true, 1), Started::On(1));
-    assert_eq!(connection.start(Method::Put, b"", true, 2), Started::On(3));
-    assert_eq!(connection.start(Method::Put, b"", true, 3), Started::Later);
+    assert_eq!(connection.start(Method::Put, b"", true, 1), Some(1));
+    assert_eq!(connection.start(Method::Put, b"", true, 2), Some(3));
+    assert_eq!(connection.start(Method::Put, b"", true, 3), None);
     let farewell = frame(GOAWAY, 0, 0, &[0, 0, 0, 1, 0, 0, 0, 0]);
     let (seen, result) = received(&mut connection, &farewell);
     assert_eq!(
@@ -126,7 +126,7 @@ fn limits_and_farewell() {
         ["Ended(2, NotTaken(\"the connection takes no further calls: NO_ERROR\"))"]
     );
     assert_eq!(result, Ok(()));
-    assert_eq!(connection.start(Method::Put, b"", true, 3), Started::Later);
+    assert_eq!(connection.start(Method::Put, b"", true, 3), None);
     let (seen, result) = received(&mut connection, &answer(1, b""));
     assert_eq!(seen.len(), 2);
     assert!(result.is_err(), "the last call has ended");
@@ -137,7 +137,7 @@ fn limits_and_farewell() {
 fn farewell_with_open_streams() {
     let mut connection = ready(&setting(INITIAL_WINDOW_SIZE, 65_535));
     let open = |connection: &mut Connection, method, last, token| {
-        let Started::On(stream) = connection.start(method, b"", last, token) else {
+        let Some(stream) = connection.start(method, b"", last, token) else {
             panic!("nothing limits it");
         };
         stream

@@ -1,5 +1,6 @@
 //! Choice of keys, and their bytes.
 
+use core::fmt::NumBuffer;
 use std::f64::consts::E;
 use std::fmt;
 
@@ -211,18 +212,13 @@ impl Zipf {
 pub(crate) fn write_key(out: &mut Vec<u8>, spec: &KeySpec, key: u64) {
     out.clear();
     out.extend_from_slice(spec.prefix.as_bytes());
-    let mut digits = [b'0'; 20];
-    let mut at = digits.len();
-    let mut rest = key;
-    while rest > 0 {
-        at -= 1;
-        digits[at] = b'0' + (rest % 10) as u8;
-        rest /= 10;
-    }
-    let used = digits.len() - at;
-    let width = key_digits(spec);
-    out.resize(out.len() + width.saturating_sub(used), b'0');
-    out.extend_from_slice(&digits[at..]);
+    let mut buffer = NumBuffer::new();
+    let digits = key.format_into(&mut buffer);
+    out.resize(
+        out.len() + key_digits(spec).saturating_sub(digits.len()),
+        b'0',
+    );
+    out.extend_from_slice(digits.as_bytes());
 }
 
 /// Returns the digits of each key's number. All keys have the same length, so that they sort like the numbers.

@@ -340,15 +340,9 @@ impl PrefixLoad {
             KeyOrder::Uniform => "uniform".to_owned(),
             KeyOrder::Zipfian { exponent } => format!("zipfian {exponent}"),
         };
-        let values = match self.values {
-            ValueSpec {
-                size_min, size_max, ..
-            } if size_min == size_max => {
-                format!("{size_max} B values")
-            }
-            ValueSpec {
-                size_min, size_max, ..
-            } => format!("values of {size_min} to {size_max} B"),
+        let values = match (self.values.size_min, self.values.size_max) {
+            (min, max) if min == max => format!("{max} B values"),
+            (min, max) => format!("values of {min} to {max} B"),
         };
         let mut summary = format!(
             "{}{consistency}, {} ({order}), {values}",
@@ -387,6 +381,6 @@ impl PrefixLoad {
 }
 
 /// Formats a number with its noun. It has no separators, because saved results are matched by their summaries.
-fn counted(count: u64, noun: &str) -> String {
+pub(crate) fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }

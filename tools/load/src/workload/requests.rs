@@ -294,13 +294,18 @@ impl LoadRequests {
         at_ns: u64,
     ) -> Result<Effect, String> {
         let (kind, key) = (asked.operation.kind, asked.subject as u64);
-        self.judge_content(asked, answer, at_ns)?;
+        self.judge_content(asked, answer)?;
         match kind {
             Kind::Put | Kind::Txn if answer.has_written(kind) => {
                 self.modified.update(key, answer.revision)
             }
             Kind::Txn | Kind::Delete => self.modified.update(key, answer.modified),
             Kind::Create if self.created.len() < CREATED_MAX => self.created.push_back(key),
+            Kind::Grant if self.spec.does(Kind::Expiry) => {
+                let ttl_ns = answer.ttl_seconds.max(0) as u64 * 1_000_000_000;
+                self.unkeyed.push_back((answer.lease, at_ns + ttl_ns));
+            }
+            Kind::Grant => self.leases.push_back(answer.lease),
             _ => {}
         }
         Ok(match kind {
@@ -311,12 +316,7 @@ impl LoadRequests {
         })
     }
 
-    fn judge_content(
-        &mut self,
-        asked: &RequestInfo,
-        answer: &Answer,
-        at_ns: u64,
-    ) -> Result<(), String> {
+    fn judge_content(&mut self, asked: &RequestInfo, answer: &Answer) -> Result<(), String> {
         match asked.operation.kind {
             // A lagging member may not have the fill yet.
             Kind::Get if self.all_there && !self.spec.serializable && answer.count != 1 => Err(
@@ -330,15 +330,6 @@ impl LoadRequests {
                         "a range of {expected} keys found {count}; if earlier loads have left keys, run `kontiki-load clean`"
                     )),
                 }
-            }
-            Kind::Grant if self.spec.does(Kind::Expiry) => {
-                let ttl_ns = answer.ttl_seconds.max(0) as u64 * 1_000_000_000;
-                self.unkeyed.push_back((answer.lease, at_ns + ttl_ns));
-                Ok(())
-            }
-            Kind::Grant => {
-                self.leases.push_back(answer.lease);
-                Ok(())
             }
             Kind::Renew if answer.lease != asked.subject => Err(format!(
                 "the renewal of lease {} was answered for {}",
