@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::{ClusterOptions, Kind, MEMBERS_MAX, Servers};
 use crate::flags::{Failure, within};
 use crate::report::number::counted;
-use crate::report::runs::{SETUP, add_origin};
+use crate::report::runs::SETUP;
 use crate::report::{Block, Facts, Report};
 use crate::result::{Machine, Target};
 
@@ -208,12 +208,7 @@ impl<F: Found> Outcome<F> {
         let mut facts = Facts::default();
         facts.add_all(details.iter().chain(&origin.parameters));
         facts.add("started", &origin.started);
-        add_origin(
-            &mut facts,
-            &origin.machine,
-            &origin.generator_version,
-            &origin.command,
-        );
+        facts.add_origin(&origin.machine, &origin.generator_version, &origin.command);
         let doubt = match (self.found.failures().is_empty(), &self.partial) {
             (false, _) => ", but the run failed",
             (true, Some(_)) => ", but the run ended early",

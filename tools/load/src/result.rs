@@ -20,8 +20,9 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
+use jiff::Timestamp;
 use kontiki_stalls::Breakdown;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -71,7 +72,7 @@ pub struct ResultFile {
     pub runs: Vec<RunResult>,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RunResult {
     /// Name in columns and legends: `etcd`, `kontiki 256 in flight`.
     pub label: String,
@@ -80,7 +81,7 @@ pub struct RunResult {
     pub generator_version: String,
     /// Start of the warm-up.
     #[serde(with = "rfc3339")]
-    pub started: SystemTime,
+    pub started: Timestamp,
     /// Load before the measured part, counted in no figure.
     #[serde(rename = "warmup_seconds", with = "seconds")]
     pub warmup: Duration,
@@ -120,7 +121,6 @@ pub struct RunResult {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub p99_max_ns: Option<u64>,
     /// Position among alternating runs (A B A B ...).
-    #[serde(default)]
     pub pairing: Option<Pairing>,
     /// Time that disk and network alone would have taken, if measured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -138,7 +138,6 @@ pub struct RunResult {
     #[serde(default)]
     pub notes: Vec<String>,
     /// Reason of an early end. The figures then cover only the part that ran.
-    #[serde(default)]
     pub partial: Option<String>,
     /// Set if the run has ended before it would exceed the quota. A file has only the words in `partial`.
     #[serde(skip)]
@@ -250,7 +249,7 @@ pub struct Interval {
     pub errors: u64,
 }
 
-/// CPU time used over the measured part.
+/// CPU time in user mode and in the kernel. In a result, it is that of the measured part.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct CpuCost {
     #[serde(rename = "user_seconds", with = "seconds")]
@@ -370,32 +369,9 @@ impl RunResult {
             label: label.to_owned(),
             command: crate::connect::command_line(),
             generator_version: env!("CARGO_PKG_VERSION").to_owned(),
-            started: SystemTime::now(),
-            warmup: Duration::ZERO,
-            duration: Duration::ZERO,
-            endpoints: Vec::new(),
-            target: Target::default(),
+            started: Timestamp::now(),
             machine: Machine::read(),
-            workload: Workload::default(),
-            operations: Vec::new(),
-            parts: None,
-            members: Vec::new(),
-            p99_max_ns: None,
-            servers: Vec::new(),
-            generator: CpuCost::default(),
-            host: None,
-            tail: None,
-            stages: Vec::new(),
-            generators: Vec::new(),
-            steps: Vec::new(),
-            pairing: None,
-            optimum: None,
-            baseline: None,
-            watch_memory: None,
-            steady: None,
-            notes: Vec::new(),
-            partial: None,
-            has_reached_quota: false,
+            ..RunResult::default()
         }
     }
 
@@ -454,11 +430,7 @@ impl RunResult {
 
     /// Returns the latency of all kinds of operations together.
     pub fn latency(&self) -> Latency {
-        let mut all = Latency::new();
-        for operation in self.counted() {
-            all.add(&operation.latency);
-        }
-        all
+        self.counted().map(|done| &done.latency).sum()
     }
 
     /// Returns the summary of the load, without the words about a search.
@@ -488,6 +460,10 @@ impl RunResult {
         kinds.max_by_key(|done| done.latency.quantile_ns(0.99))
     }
 
+    pub(crate) fn operation(&self, name: &str) -> Option<&OpResult> {
+        self.operations.iter().find(|done| done.name == name)
+    }
+
     /// Returns an operation by its name, or a kind at all prefixes.
     fn named<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a OpResult> {
         (self.operations.iter())
@@ -495,9 +471,7 @@ impl RunResult {
     }
 
     pub fn latency_of(&self, name: &str) -> Latency {
-        let mut all = Latency::new();
-        self.named(name).for_each(|done| all.add(&done.latency));
-        all
+        self.named(name).map(|done| &done.latency).sum()
     }
 
     /// Returns the number of successes.
@@ -516,9 +490,7 @@ impl RunResult {
 
     /// Returns the CPU time of all watched servers; `None` if none was watched.
     pub fn server_cpu(&self) -> Option<CpuCost> {
-        let mut servers = self.servers.iter().map(|server| server.cpu);
-        let first = servers.next()?;
-        Some(servers.fold(first, CpuCost::plus))
+        self.servers.iter().map(|it| it.cpu).reduce(CpuCost::plus)
     }
 
     /// Returns the servers' CPU time per acknowledged operation, in microseconds.
@@ -692,6 +664,13 @@ impl CpuCost {
             system: self.system.saturating_add(other.system),
         }
     }
+
+    pub(crate) fn since(self, earlier: CpuCost) -> CpuCost {
+        CpuCost {
+            user: self.user.saturating_sub(earlier.user),
+            system: self.system.saturating_sub(earlier.system),
+        }
+    }
 }
 
 /// Returns microseconds per operation; `None` if `count` is zero.
@@ -731,24 +710,22 @@ mod seconds {
 
 /// Serializes points in time as RFC 3339.
 mod rfc3339 {
-    use std::time::SystemTime;
 
     use jiff::Timestamp;
     use serde::de::Error;
     use serde::{Deserialize, Deserializer, Serializer};
 
-    pub(super) fn serialize<S: Serializer>(value: &SystemTime, to: S) -> Result<S::Ok, S::Error> {
-        let stamp = Timestamp::try_from(*value).map_err(serde::ser::Error::custom)?;
-        to.collect_str(&stamp)
+    pub(super) fn serialize<S: Serializer>(stamp: &Timestamp, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_str(stamp)
     }
 
-    pub(super) fn deserialize<'a, D: Deserializer<'a>>(from: D) -> Result<SystemTime, D::Error> {
+    pub(super) fn deserialize<'a, D: Deserializer<'a>>(from: D) -> Result<Timestamp, D::Error> {
         let text = String::deserialize(from)?;
         let stamp: Timestamp = text.parse().map_err(D::Error::custom)?;
         if stamp < Timestamp::UNIX_EPOCH {
             return Err(D::Error::custom(format!("{stamp} is before 1970")));
         }
-        SystemTime::try_from(stamp).map_err(D::Error::custom)
+        Ok(stamp)
     }
 }
 

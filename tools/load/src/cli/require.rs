@@ -210,13 +210,7 @@ impl Requirement {
             return Vec::from_iter(self.violation("", Err("no such operation was measured"), None));
         }
         let violation = |done: &OpResult| {
-            let other = reference.and_then(|other| {
-                let same = other
-                    .operations
-                    .iter()
-                    .find(|each| each.name == done.name)?;
-                self.figure.of(other, same).ok()
-            });
+            let other = reference.and_then(|it| self.figure.of(it, it.operation(&done.name)?).ok());
             self.violation(&done.name, self.figure.of(run, done), other)
         };
         meant.into_iter().filter_map(violation).collect()

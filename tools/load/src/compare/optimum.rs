@@ -4,7 +4,6 @@
 //! Both are measured under the best conditions: the file has its length and blocks beforehand, so that a sync writes
 //! only data, and the members are idle. The server of the round trip is a thread on the leader's CPU.
 
-use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::fs::FileExt as _;
@@ -74,18 +73,14 @@ fn syncs(directory: &Path, bytes: usize) -> io::Result<Latency> {
     let content = vec![0xa5; bytes];
     let mut offset = 0;
     measure(|| {
-        append(file, &content, offset)?;
+        file.write_all_at(&content, offset)?;
+        file.sync_data()?;
         offset += bytes as u64;
         if offset + bytes as u64 > FILE_BYTES as u64 {
             offset = 0;
         }
         Ok(())
     })
-}
-
-fn append(file: &File, content: &[u8], offset: u64) -> io::Result<()> {
-    file.write_all_at(content, offset)?;
-    file.sync_data()
 }
 
 fn round_trips(bytes: usize, cpu: Option<usize>) -> io::Result<Latency> {

@@ -4,6 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use crate::report::pairs::distinct;
+use crate::workload::counted;
 
 /// Limit of operations in flight. Each one is a stream.
 pub(super) const IN_FLIGHT_MAX: usize = 100_000;
@@ -93,6 +94,10 @@ impl Connections {
             Connections::Each => in_flight,
         }
     }
+
+    fn text(self, in_flight: usize) -> String {
+        counted(self.count(in_flight) as u64, "connection")
+    }
 }
 
 impl FromStr for Connections {
@@ -168,11 +173,11 @@ impl FanOut {
 
 impl fmt::Display for FanOut {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let keys = counted(self.keys as usize, "key");
+        let keys = counted(self.keys, "key");
         let watchers = self.watchers_per_key;
         let puts = match self.puts {
             Pace::PerSecond(rate) => format!("{rate} puts/s"),
-            Pace::InFlight(count) => format!("{} in flight", counted(count, "put")),
+            Pace::InFlight(count) => format!("{} in flight", counted(count as u64, "put")),
         };
         write!(f, "{puts} to {keys} with {watchers} watchers each")
     }
@@ -210,15 +215,14 @@ impl fmt::Display for Point {
                 "{}, {} in flight, {}",
                 closed.operation.name(),
                 closed.in_flight,
-                counted(closed.connections.count(closed.in_flight), "connection")
+                closed.connections.text(closed.in_flight)
             ),
             Point::Open(open) => {
                 let rate = match open.rate {
                     Rate::HighestOfTheirs => "the opponent's highest rate",
                     Rate::HalfOfOwn => "half of its own highest rate",
                 };
-                let connections = open.connections.count(HIGHEST_IN_FLIGHT);
-                let connections = counted(connections, "connection");
+                let connections = open.connections.text(HIGHEST_IN_FLIGHT);
                 write!(f, "put, open loop at {rate}, {connections}")
             }
             Point::Steady(steady) => {
@@ -231,31 +235,24 @@ impl fmt::Display for Point {
             }
             Point::OneClient => f.write_str("put, one client at the leader"),
             Point::WatchEvents(fan_out, connections) => {
-                let connections = connections.count(fan_out.watchers() as usize);
-                let connections = counted(connections, "connection");
+                let connections = connections.text(fan_out.watchers() as usize);
                 write!(f, "watch events, {fan_out}, {connections}")
             }
             Point::WatchedPuts(fan_out, connections) => {
-                let connections = connections.count(fan_out.watchers() as usize);
-                let connections = counted(connections, "connection");
+                let connections = connections.text(fan_out.watchers() as usize);
                 write!(f, "watched puts, {fan_out}, {connections}")
             }
             Point::WatchMemory => f.write_str("idle watches"),
             Point::LeaseExpiries(connections) => {
-                let connections = counted(connections.count(HIGHEST_IN_FLIGHT), "connection");
+                let connections = connections.text(HIGHEST_IN_FLIGHT);
                 write!(f, "lease expiries beside puts, {connections}")
             }
             Point::Idle { clients: 0 } => f.write_str("idle, no client"),
             Point::Idle { clients } => {
-                write!(f, "idle, {}", counted(*clients, "connected client"))
+                write!(f, "idle, {}", counted(*clients as u64, "connected client"))
             }
         }
     }
-}
-
-fn counted(count: usize, name: &str) -> String {
-    let plural = if count == 1 { "" } else { "s" };
-    format!("{count} {name}{plural}")
 }
 
 /// Measure other than a closed loop.

@@ -11,9 +11,9 @@ use super::optimum::Samples;
 use super::point::Point;
 use super::{CompareError, Spec, baseline, judge};
 use crate::cluster::{Cluster, ClusterOptions, Placement};
-use crate::measure::cpu::{CpuTime, MachineTime};
+use crate::measure::cpu::MachineTime;
 use crate::measure::machine_cpus;
-use crate::result::{Pairing, RunResult};
+use crate::result::{CpuCost, Pairing, RunResult};
 use crate::run::{self, RunSpec};
 use crate::workload::{KEY_BYTES, Kind};
 
@@ -65,7 +65,7 @@ impl Side<'_> {
         let cpu = |cpu: &Option<usize>| cpu.map_or("any".to_owned(), |cpu| cpu.to_string());
         let mut workers = 0.0;
         for pid in cluster.pids() {
-            let time = CpuTime::of_threads(pid, |name| name.starts_with("iou-wrk-"));
+            let time = CpuCost::of_threads(pid, |name| name.starts_with("iou-wrk-"));
             workers += time.unwrap_or_default().total().as_secs_f64();
         }
         let target = &mut result.target;
@@ -195,9 +195,9 @@ struct Shares {
 
 impl Shares {
     fn read(cluster: &Cluster) -> Result<Shares, CompareError> {
-        let mut known = CpuTime::of_process(std::process::id())?.total();
+        let mut known = CpuCost::of_process(std::process::id())?.total();
         for pid in cluster.pids() {
-            known += CpuTime::of_process(pid)?.total();
+            known += CpuCost::of_process(pid)?.total();
         }
         Ok(Shares {
             at: Instant::now(),

@@ -11,7 +11,6 @@ use super::point::{Connections, Pace, Point, SteadyLoad};
 use super::side::Fresh;
 use crate::cluster::{Cluster, Kind};
 use crate::flags::{check_compact_every, check_rate, duration};
-use crate::measure::cpu::CpuTime;
 use crate::output::note;
 use crate::report::pairs::distinct;
 use crate::result::{CHECKPOINTS_MIN, CpuCost, RunResult, Steady};
@@ -169,8 +168,7 @@ impl Fresh<'_> {
 fn counters(cluster: &Cluster, leader: Option<usize>) -> Steady {
     let shard_cpu = leader.and_then(|leader| {
         let pid = cluster.server(leader).ok()?.pid();
-        let CpuTime { user, system } = CpuTime::of_threads(pid, |name| name == SHARD_THREAD)?;
-        Some(CpuCost { user, system })
+        CpuCost::of_threads(pid, |name| name == SHARD_THREAD)
     });
     let checkpoints = cluster.members.addresses().into_iter().map(|address| {
         let read = |_| Access::default().metrics(&address.into());
@@ -184,18 +182,13 @@ fn counters(cluster: &Cluster, leader: Option<usize>) -> Steady {
 }
 
 fn growth(before: &Steady, after: &Steady) -> Steady {
+    let cpu = before.shard_cpu.zip(after.shard_cpu);
     let counts = before.checkpoints.iter().zip(&after.checkpoints);
     Steady {
         checkpoints: counts
             .map(|(before, after)| (*after)?.checked_sub((*before)?))
             .collect(),
-        shard_cpu: before
-            .shard_cpu
-            .zip(after.shard_cpu)
-            .map(|(before, after)| CpuCost {
-                user: after.user.saturating_sub(before.user),
-                system: after.system.saturating_sub(before.system),
-            }),
+        shard_cpu: cpu.map(|(before, after)| after.since(before)),
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use procfs::{CurrentSI as _, KernelStats};
 
-use crate::measure::cpu::{CpuTime, MachineTime};
+use crate::measure::cpu::MachineTime;
 use crate::result::{CpuCost, RunResult, ServerCost};
 
 /// Shortest run with times of the machine, which the kernel counts in steps of 10 ms.
@@ -25,8 +25,8 @@ pub(crate) struct Watched {
 struct Process {
     pid: u32,
     name: String,
-    begin: CpuTime,
-    last: CpuTime,
+    begin: CpuCost,
+    last: CpuCost,
     rss_bytes: u64,
     gone: bool,
 }
@@ -117,7 +117,7 @@ impl Process {
     }
 
     fn look(&mut self) {
-        match CpuTime::of_process(self.pid) {
+        match CpuCost::of_process(self.pid) {
             Ok(cpu) => self.last = cpu,
             Err(_) => self.gone = true,
         }
@@ -125,10 +125,7 @@ impl Process {
     }
 
     fn used(&self) -> CpuCost {
-        CpuCost {
-            user: self.last.user.saturating_sub(self.begin.user),
-            system: self.last.system.saturating_sub(self.begin.system),
-        }
+        self.last.since(self.begin)
     }
 }
 

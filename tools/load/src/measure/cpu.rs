@@ -6,44 +6,32 @@ use std::time::Duration;
 use procfs::process::{Process, Stat};
 use procfs::{CurrentSI as _, KernelStats};
 
-/// CPU time of a process since its start, with exited threads.
-///
-/// The kernel's io_uring workers (`iou-wrk-*`) are threads of the process that uses the ring, so their time is
-/// included.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct CpuTime {
-    /// Time in user mode.
-    pub user: Duration,
-    /// Time in the kernel.
-    pub system: Duration,
-}
+use crate::result::CpuCost;
 
-impl CpuTime {
-    /// Returns the CPU time of a process.
-    pub fn of_process(pid: u32) -> io::Result<CpuTime> {
+impl CpuCost {
+    /// Returns the CPU time of a process since its start, with exited threads.
+    ///
+    /// The kernel's io_uring workers (`iou-wrk-*`) are threads of the process that uses the ring, so their time is
+    /// included.
+    pub fn of_process(pid: u32) -> io::Result<CpuCost> {
         let stat = Process::new(pid.cast_signed()).and_then(|it| it.stat());
-        Ok(CpuTime::of(&[stat.map_err(io::Error::other)?]))
+        Ok(CpuCost::of(&[stat.map_err(io::Error::other)?]))
     }
 
     /// Returns the CPU time of a process's threads with a wanted name; `None` if it has no such thread.
-    pub fn of_threads(pid: u32, is_wanted: impl Fn(&str) -> bool) -> Option<CpuTime> {
+    pub fn of_threads(pid: u32, is_wanted: impl Fn(&str) -> bool) -> Option<CpuCost> {
         let tasks = Process::new(pid.cast_signed()).ok()?.tasks().ok()?;
         // A thread may exit between the listing and the reading.
         let stats = tasks.flatten().flat_map(|task| task.stat());
         let wanted = Vec::from_iter(stats.filter(|stat| is_wanted(&stat.comm)));
-        (!wanted.is_empty()).then(|| CpuTime::of(&wanted))
+        (!wanted.is_empty()).then(|| CpuCost::of(&wanted))
     }
 
-    fn of(stats: &[Stat]) -> CpuTime {
-        CpuTime {
+    fn of(stats: &[Stat]) -> CpuCost {
+        CpuCost {
             user: ticks_to_time(stats.iter().map(|stat| stat.utime).sum()),
             system: ticks_to_time(stats.iter().map(|stat| stat.stime).sum()),
         }
-    }
-
-    /// Returns user and system time together.
-    pub fn total(self) -> Duration {
-        self.user + self.system
     }
 }
 
@@ -87,7 +75,7 @@ mod tests {
     /// Goal: a thread is found by its whole name, also with blanks and parentheses.
     #[test]
     fn finds_a_thread_by_name() {
-        let find = |name| CpuTime::of_threads(std::process::id(), |own| own == name).is_some();
+        let find = |name| CpuCost::of_threads(std::process::id(), |own| own == name).is_some();
         let thread = std::thread::Builder::new().name("a) b (c)".into());
         let found = thread.spawn(move || ["a) b (c)", "c"].map(find));
         assert_eq!(found.expect("a thread").join().ok(), Some([true, false]));
@@ -96,7 +84,7 @@ mod tests {
     /// Goal: time a thread spent before it exited is still counted.
     #[test]
     fn exited_threads_count() {
-        let before = CpuTime::of_process(std::process::id()).expect("this process");
+        let before = CpuCost::of_process(std::process::id()).expect("this process");
         let work = std::thread::spawn(|| {
             let used = || rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
             while used().tv_nsec < 100_000_000 {
@@ -104,7 +92,7 @@ mod tests {
             }
         });
         work.join().expect("no panic");
-        let after = CpuTime::of_process(std::process::id()).expect("this process");
+        let after = CpuCost::of_process(std::process::id()).expect("this process");
         assert!(after.total() - before.total() >= Duration::from_millis(50));
     }
 }

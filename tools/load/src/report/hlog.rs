@@ -18,7 +18,7 @@ const NS_PER_MS: f64 = 1e6;
 pub fn log(run: &RunResult) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
     let mut serializer = V2DeflateSerializer::new();
-    let measured = run.started + run.warmup;
+    let measured = run.measured_from();
     let about = format!(
         "[Logged with kontiki-load {}: {}; values in nanoseconds, maxima in milliseconds]",
         run.generator_version, run.label
@@ -41,27 +41,19 @@ pub fn log(run: &RunResult) -> io::Result<Vec<u8>> {
         "\"StartTimestamp\",\"Interval_Length\",\"Interval_Max\",\"Interval_Compressed_Histogram\"",
     )?;
     // Readers need ascending times, so the lines of all operations are merged.
-    let mut lines: Vec<_> = run
-        .operations
-        .iter()
-        .flat_map(|operation| {
-            // Commas and blanks end a tag.
-            let name = operation
-                .name
-                .replace(|c: char| c == ',' || c == ' ' || c.is_control(), "-");
-            operation
-                .series
-                .iter()
-                .map(move |interval| (interval.second, name.clone(), interval))
-        })
-        .collect();
-    lines.sort_by_key(|(second, _, _)| *second);
-    for (second, name, interval) in lines {
+    let mut lines = Vec::new();
+    for done in &run.operations {
+        lines.extend(done.series.iter().map(|interval| (&done.name, interval)));
+    }
+    lines.sort_by_key(|(_, interval)| interval.second);
+    for (name, interval) in lines {
+        // Commas and blanks end a tag.
+        let name = name.replace(|c: char| c == ',' || c == ' ' || c.is_control(), "-");
         let latency = interval.latency.unpack();
         writer
             .write_histogram(
                 latency.histogram(),
-                Duration::from_secs(u64::from(second)),
+                Duration::from_secs(u64::from(interval.second)),
                 interval.length,
                 Tag::new(&name),
             )

@@ -50,19 +50,14 @@ pub struct Side {
 }
 
 impl Side {
-    fn of<'a>(runs: impl Iterator<Item = &'a RunResult>) -> Side {
-        let mut pooled = Latency::new();
-        let runs = Vec::from_iter(runs.map(|run| {
-            let latency = run.latency();
-            pooled.add(&latency);
-            (
-                run.pairing.as_ref().map_or(0, |pairing| pairing.pair),
-                latency.summary(),
-            )
-        }));
+    fn of<'a>(runs: impl Iterator<Item = &'a RunResult> + Clone) -> Side {
+        let pair = |run: &RunResult| run.pairing.as_ref().map_or(0, |pairing| pairing.pair);
+        let pooled: Latency = runs.clone().map(RunResult::latency).sum();
         Side {
             pooled: pooled.summary(),
-            runs,
+            runs: runs
+                .map(|run| (pair(run), run.latency().summary()))
+                .collect(),
         }
     }
 }
@@ -325,10 +320,7 @@ pub fn median(values: &[f64]) -> Option<f64> {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
     let upper = *sorted.get(sorted.len() / 2)?;
-    if sorted.len() % 2 == 1 {
-        return Some(upper);
-    }
-    Some((sorted[sorted.len() / 2 - 1] + upper) / 2.0)
+    Some(upper.midpoint(sorted[(sorted.len() - 1) / 2]))
 }
 
 /// Removes duplicates and keeps the order.

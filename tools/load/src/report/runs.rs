@@ -19,15 +19,15 @@ mod throughput;
 pub(crate) use self::causes::obstacles;
 pub(crate) use self::headline::multiple;
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use jiff::Timestamp;
 
-use super::chart::{Axis, Bar, BarChart, Line, LineChart, Scale, Stroke};
+use super::chart::{Axis, Bar, BarChart, Line, LineChart, Scale};
 use super::number::counted;
 use super::pairs::Comparison;
 use super::{Block, Chart, Columns, Facts, Report, Table, Unit, pairs};
-use crate::result::{CpuCost, Machine, OpResult, RampStep, RunResult, Summary, sum, us_per};
+use crate::result::{CpuCost, Machine, OpResult, RampStep, RunResult, sum, us_per};
 
 pub(crate) use headline::failures;
 pub(crate) use settings::Settings;
@@ -325,28 +325,24 @@ fn facts(run: &RunResult) -> Facts {
     facts.add("started", stamp(run.started));
     let (measured, warm_up) = (seconds(run.duration), seconds(run.warmup));
     facts.add("measured", format!("{measured} after {warm_up} of warm-up"));
-    add_origin(
-        &mut facts,
-        &run.machine,
-        &run.generator_version,
-        &run.command,
-    );
+    facts.add_origin(&run.machine, &run.generator_version, &run.command);
     facts
 }
 
-/// Adds the machine, the generator and the command of a result.
-pub(crate) fn add_origin(facts: &mut Facts, on: &Machine, version: &str, arguments: &[String]) {
-    facts.add("machine", machine(on));
-    facts.add("generator", format!("kontiki-load {version}"));
-    facts.add("command", kontiki_client::shell::join(arguments));
+impl Facts {
+    /// Adds the machine, the generator and the command of a result.
+    pub(crate) fn add_origin(&mut self, on: &Machine, version: &str, arguments: &[String]) {
+        self.add("machine", machine(on));
+        self.add("generator", format!("kontiki-load {version}"));
+        self.add("command", kontiki_client::shell::join(arguments));
+    }
 }
 
 pub(crate) fn target(run: &RunResult) -> String {
     let target = &run.target;
     let members = match target.members {
         0 => String::new(),
-        1 => ", 1 member".to_owned(),
-        members => format!(", {members} members"),
+        members => format!(", {}", counted(members.into(), "member")),
     };
     // Without the name of the program, the version is the one in its status.
     let program = match target.program.as_str() {
@@ -369,11 +365,8 @@ fn machine(machine: &Machine) -> String {
 }
 
 /// Formats a time in UTC, to the second.
-fn stamp(time: SystemTime) -> String {
-    Timestamp::try_from(time).map_or_else(
-        |_| String::new(),
-        |stamp| stamp.strftime("%Y-%m-%d %H:%M:%S UTC").to_string(),
-    )
+fn stamp(time: Timestamp) -> String {
+    time.strftime("%Y-%m-%d %H:%M:%S UTC").to_string()
 }
 
 fn seconds(duration: Duration) -> String {
@@ -422,10 +415,6 @@ fn operations(shown: &Shown<'_>) -> Vec<Block> {
             .iter()
             .map(|done| (done, done.latency.summary()))
     });
-    // Without a success or a timeout there is no latency; zero would be wrong.
-    let latency = |of: fn(&Summary) -> u64| {
-        move |(_, (_, all)): &(&Run<'_>, (&OpResult, Summary))| (all.count > 0).then(|| of(all))
-    };
     let mut table = shown
         .table(&rows)
         .name("operation", |(_, (done, _))| done.name.as_str())
@@ -433,12 +422,10 @@ fn operations(shown: &Shown<'_>) -> Vec<Block> {
         .figure("rate", Unit::PerSecond, |(run, (done, _))| {
             run.result.per_second(done.count())
         })
-        .time("mean", latency(|all| all.mean_ns))
-        .percentile(50.0, |(_, (_, all))| (all.p50_ns, all.count))
-        .percentile(90.0, |(_, (_, all))| (all.p90_ns, all.count))
-        .percentile(99.0, |(_, (_, all))| (all.p99_ns, all.count))
-        .percentile(99.9, |(_, (_, all))| (all.p999_ns, all.count))
-        .time("max", latency(|all| all.max_ns));
+        .time("mean", |(_, (_, all))| {
+            (all.count > 0).then_some(all.mean_ns)
+        })
+        .latencies(&[50.0, 90.0, 99.0, 99.9], |(_, (_, all))| *all);
     let total = |of: fn(&OpResult) -> u64| sum(rows.iter().map(|(_, (done, _))| of(done)));
     if total(|done| done.misses) > 0 {
         table = table.count("misses", |(_, (done, _))| done.misses);
@@ -483,9 +470,7 @@ fn parts(shown: &Shown<'_>) -> Option<Block> {
     let table = shown
         .table(&rows)
         .name("part of the latency", |(_, (name, _))| *name)
-        .percentile(50.0, |(_, (_, all))| (all.p50_ns, all.count))
-        .percentile(99.0, |(_, (_, all))| (all.p99_ns, all.count))
-        .time("max", |(_, (_, all))| Some(all.max_ns));
+        .latencies(&[50.0, 99.0], |(_, (_, all))| *all);
     (!rows.is_empty()).then(|| table.block())
 }
 
@@ -510,10 +495,7 @@ fn cost(shown: &Shown<'_>) -> Vec<Block> {
     let mut blocks = vec![table.block()];
     if rows.len() <= BARS_MAX && rows.len() > shown.runs.len() {
         let bars = rows.iter().map(|(run, (name, cpu, _))| Bar {
-            name: match shown.single() {
-                true => name.clone(),
-                false => format!("{}: {name}", run.name),
-            },
+            name: shown.prefix(run) + name,
             values: vec![each(run, cpu.user), each(run, cpu.system)],
         });
         blocks.push(Block::Chart(Chart::Bars(BarChart {
@@ -562,16 +544,7 @@ fn steps(shown: &Shown<'_>) -> Vec<Block> {
         .figure("achieved", Unit::PerSecond, |(_, step)| {
             step.achieved_per_second
         })
-        .percentile(50.0, |(_, step)| {
-            (step.latency.summary().p50_ns, step.latency.summary().count)
-        })
-        .percentile(99.0, |(_, step)| {
-            (step.latency.summary().p99_ns, step.latency.summary().count)
-        })
-        .percentile(99.9, |(_, step)| {
-            (step.latency.summary().p999_ns, step.latency.summary().count)
-        })
-        .time("max", |(_, step)| step.latency.summary().max_ns);
+        .latencies(&[50.0, 99.0, 99.9], |(_, step)| *step.latency.summary());
     // The opening has the chart of a ramp.
     if rows.iter().all(|(run, _)| run.result.pairing.is_none()) {
         return vec![table.block()];
@@ -584,12 +557,7 @@ fn steps(shown: &Shown<'_>) -> Vec<Block> {
             .collect();
         // The search tries rates in any order; a line needs ascending values.
         points.sort_by(|a, b| a.0.total_cmp(&b.0));
-        (!points.is_empty()).then(|| Line {
-            name: run.group.clone(),
-            colour: run.colour,
-            stroke: Stroke::Solid,
-            points,
-        })
+        (!points.is_empty()).then(|| Line::solid(run.group.clone(), run.colour, points))
     });
     let chart = LineChart {
         title: "p99 by offered rate".to_owned(),
@@ -611,12 +579,7 @@ fn details(shown: &Shown<'_>) -> Vec<Block> {
         let mut facts = Facts::default();
         facts.add("target", target(result));
         facts.add("endpoints", result.endpoints.join(" "));
-        add_origin(
-            &mut facts,
-            &result.machine,
-            &result.generator_version,
-            &result.command,
-        );
+        facts.add_origin(&result.machine, &result.generator_version, &result.command);
         facts.add_all(&result.target.details);
         facts.add_all(&result.workload.parameters);
         match seen.iter_mut().find(|(_, other)| *other == facts) {

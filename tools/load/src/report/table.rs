@@ -6,6 +6,7 @@
 use maud::{Markup, html};
 
 use super::{Block, Unit, line, number};
+use crate::result::Summary;
 
 /// Length up to which a cell of a page is never broken into lines.
 const CELL_CHARACTERS_IN_ONE_LINE: usize = 56;
@@ -40,9 +41,8 @@ pub struct Cell {
 impl Cell {
     pub fn compared(text: String, better: Option<bool>) -> Cell {
         Cell {
-            text,
             better,
-            is_marked: false,
+            ..text.into()
         }
     }
 
@@ -61,7 +61,7 @@ impl Cell {
 
 impl From<String> for Cell {
     fn from(text: String) -> Cell {
-        Cell::compared(text, None)
+        Cell::marked(text, false)
     }
 }
 
@@ -113,6 +113,20 @@ impl<'a, T> Columns<'a, T> {
         })
     }
 
+    /// Adds the columns of those percentiles of a summary that are in `percents`, and that of its maximum.
+    pub fn latencies(mut self, percents: &[f64], of: impl Fn(&'a T) -> Summary) -> Self {
+        for (at, percent) in [50.0, 90.0, 99.0, 99.9].into_iter().enumerate() {
+            let pick = |it: Summary| ([it.p50_ns, it.p90_ns, it.p99_ns, it.p999_ns][at], it.count);
+            if percents.contains(&percent) {
+                self = self.percentile(percent, |item| pick(of(item)));
+            }
+        }
+        // Without a success or a timeout there is no latency; zero would be wrong.
+        self.time("max", |item| {
+            Some(of(item)).filter(|it| it.count > 0).map(|it| it.max_ns)
+        })
+    }
+
     /// Adds a column of figures with a unit; NaN is shown as `-`.
     pub fn figure(self, name: &str, unit: Unit, of: impl Fn(&'a T) -> f64) -> Self {
         self.number(name, |item| unit.format(of(item)))
@@ -142,9 +156,8 @@ impl Table {
     /// Begins a table with one row for each item.
     pub fn of<T>(items: &[T]) -> Columns<'_, T> {
         let table = Table {
-            headings: Vec::new(),
-            stays_whole: false,
             rows: vec![Vec::new(); items.len()],
+            ..Table::default()
         };
         Columns { items, table }
     }

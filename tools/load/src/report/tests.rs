@@ -1,7 +1,7 @@
 //! Tests of reports of small made-up runs: exact text, well-formed pages, readable logs.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use hdrhistogram::serialization::interval_log::{IntervalLogIterator, LogEntry};
 
@@ -37,7 +37,7 @@ fn sample(label: &str, step_ns: u64) -> RunResult {
             .map(str::to_owned)
             .to_vec(),
         generator_version: "0.1.0".to_owned(),
-        started: SystemTime::UNIX_EPOCH + Duration::from_secs(1_790_000_000),
+        started: jiff::Timestamp::UNIX_EPOCH + Duration::from_secs(1_790_000_000),
         warmup: Duration::from_secs(1),
         duration: Duration::from_secs(4),
         endpoints: vec!["http://127.0.0.1:2379".to_owned()],

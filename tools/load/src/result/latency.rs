@@ -4,6 +4,7 @@
 //! use HdrHistogram's V2 encoding, which libraries in other languages read. Packed bytes of a file are checked first,
 //! so that decoding needs a bounded amount of memory.
 
+use std::borrow::Borrow;
 use std::fmt;
 
 use base64::Engine as _;
@@ -149,6 +150,14 @@ impl Latency {
     }
 }
 
+impl<L: Borrow<Latency>> std::iter::Sum<L> for Latency {
+    fn sum<I: Iterator<Item = L>>(parts: I) -> Latency {
+        let mut sum = Latency::new();
+        parts.for_each(|part| sum.add(part.borrow()));
+        sum
+    }
+}
+
 impl Default for Latency {
     fn default() -> Latency {
         Latency::new()
@@ -177,14 +186,9 @@ impl Packed {
     }
 
     pub fn sum<'a>(parts: impl IntoIterator<Item = &'a Packed>) -> Packed {
-        let mut sum = Latency::new();
-        for part in parts {
-            // Empty histograms need not be unpacked.
-            if part.summary.count > 0 {
-                sum.add(&part.unpack());
-            }
-        }
-        sum.pack()
+        // Empty histograms need not be unpacked.
+        let filled = parts.into_iter().filter(|part| part.summary.count > 0);
+        filled.map(Packed::unpack).sum::<Latency>().pack()
     }
 
     /// Encodes as text, for result files.
@@ -211,11 +215,7 @@ impl fmt::Debug for Packed {
 fn decode(encoded: &[u8]) -> Result<Latency, &'static str> {
     const WRONG_LENGTH: &str = "cut short or too long";
     let (header, payload) = encoded.split_at_checked(HEADER_BYTES).ok_or(WRONG_LENGTH)?;
-    let u32_at = |at: usize| {
-        header[at..at + 4]
-            .iter()
-            .fold(0, |n, b| n << 8 | u32::from(*b))
-    };
+    let u32_at = |at: usize| u32::from_be_bytes(header.as_chunks().0[at / 4]);
     let u64_at = |at: usize| u64::from(u32_at(at)) << 32 | u64::from(u32_at(at + 4));
     let ours = [u64::from(DIGITS), 1, LATENCY_NS_MAX];
     if u32_at(0) != V2_COOKIE || [u64::from(u32_at(12)), u64_at(16), u64_at(24)] != ours {
@@ -232,16 +232,10 @@ fn decode(encoded: &[u8]) -> Result<Latency, &'static str> {
 }
 
 /// Histogram in a file: figures for people, and the encoding, from which it is read back.
-#[derive(Serialize)]
+#[derive(Serialize, Deserialize)]
 struct Written {
-    #[serde(flatten)]
+    #[serde(flatten, skip_deserializing)]
     summary: Summary,
-    hdr: String,
-}
-
-/// Part of [`Written`] that is read back.
-#[derive(Deserialize)]
-struct Readable {
     hdr: String,
 }
 
@@ -254,8 +248,7 @@ impl Serialize for Packed {
 
 impl<'a> Deserialize<'a> for Packed {
     fn deserialize<D: Deserializer<'a>>(from: D) -> Result<Packed, D::Error> {
-        let readable = Readable::deserialize(from)?;
-        Packed::from_base64(&readable.hdr).map_err(D::Error::custom)
+        Packed::from_base64(&Written::deserialize(from)?.hdr).map_err(D::Error::custom)
     }
 }
 

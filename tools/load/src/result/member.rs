@@ -64,6 +64,11 @@ pub struct Reading {
 }
 
 impl MemberResult {
+    /// Returns its name in legends.
+    pub(crate) fn with_role(&self) -> String {
+        format!("{} ({})", self.name, self.role.name())
+    }
+
     /// Returns the median latency of its requests; `None` without any.
     pub(crate) fn p50_ns(&self) -> Option<u64> {
         (self.requests.count() > 0).then(|| self.requests.latency.quantile_ns(0.5))

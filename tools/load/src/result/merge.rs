@@ -69,8 +69,9 @@ impl RunResult {
         self.add(next, self.duration.as_secs_f64().ceil(), Duration::ZERO);
     }
 
-    fn measured_from(&self) -> SystemTime {
-        self.started + self.warmup
+    pub(crate) fn measured_from(&self) -> SystemTime {
+        let since_1970 = self.started.as_duration().unsigned_abs();
+        SystemTime::UNIX_EPOCH + since_1970 + self.warmup
     }
 
     /// Adds a run that begins at `offset_seconds`. This run already covers its first `overlap`.

@@ -21,11 +21,9 @@ impl Optimum {
     pub fn commit_ns(&self) -> u64 {
         let round_trip_ns = self.round_trip.summary().p50_ns;
         let sync_ns = self.sync.summary().p50_ns;
-        let follower_ns = match self.replicated {
-            true => round_trip_ns.saturating_add(sync_ns),
-            false => 0,
-        };
-        round_trip_ns.saturating_add(sync_ns.max(follower_ns))
+        // A follower always takes longer than the leader.
+        let round_trips = 1 + u64::from(self.replicated);
+        sync_ns.saturating_add(round_trip_ns.saturating_mul(round_trips))
     }
 }
 

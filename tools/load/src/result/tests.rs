@@ -18,7 +18,7 @@ fn run() -> RunResult {
         label: "etcd".to_owned(),
         command: vec!["kontiki-load".to_owned(), "put".to_owned()],
         generator_version: "0.1.0".to_owned(),
-        started: SystemTime::UNIX_EPOCH + Duration::from_millis(1_790_000_000_250),
+        started: jiff::Timestamp::UNIX_EPOCH + Duration::from_millis(1_790_000_000_250),
         warmup: Duration::from_millis(1_500),
         duration: Duration::from_secs(3),
         endpoints: vec!["http://127.0.0.1:2379".to_owned()],

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use kontiki_stalls::Span;
 use serde::{Deserialize, Serialize};
@@ -358,7 +358,7 @@ pub(crate) fn run_told(
         successes.begin(plan.now_ns());
     }
     loading();
-    result.started = SystemTime::now();
+    result.started = jiff::Timestamp::now();
     result.warmup = spec.warm_up;
     result.endpoints = spec.endpoints.iter().map(Endpoint::to_string).collect();
     result.target = found.target.clone();

@@ -5,7 +5,9 @@
 
 use super::axis::Ruler;
 use super::canvas::{plot, series};
-use super::{Axis, GREY, SERIES_COLOURS};
+use super::{Axis, GREY, SERIES_COLOURS, Scale};
+use crate::report::Unit;
+use crate::report::pairs::distinct;
 
 /// Points of a line up to which each one is marked.
 const MARKED_POINTS_MAX: usize = 8;
@@ -65,6 +67,17 @@ impl Line {
 }
 
 impl LineChart {
+    /// Creates a chart over the seconds of a run.
+    pub fn over_time(title: String, y: Axis, lines: Vec<Line>) -> LineChart {
+        LineChart {
+            title,
+            note: None,
+            x: Axis::new("time", Unit::Seconds, Scale::Linear),
+            y,
+            lines,
+        }
+    }
+
     pub(super) fn draw(&self, width: u32) -> Option<String> {
         let drawable =
             |point: &(f64, f64)| self.x.scale.accepts(point.0) && self.y.scale.accepts(point.1);
@@ -114,13 +127,10 @@ impl LineChart {
     }
 
     pub(super) fn legend(&self) -> Vec<(&String, usize, Stroke)> {
-        let mut entries = Vec::new();
-        for line in &self.lines {
-            let entry = (&line.name, line.colour % SERIES_COLOURS, line.stroke);
-            if !entries.contains(&entry) {
-                entries.push(entry);
-            }
-        }
-        entries
+        distinct(
+            self.lines
+                .iter()
+                .map(|it| (&it.name, it.colour % SERIES_COLOURS, it.stroke)),
+        )
     }
 }

@@ -180,16 +180,10 @@ fn chart(shown: &Shown<'_>, run: &Run<'_>, tail: &Tail, causes: &[&str]) -> Bloc
         stroke: Stroke::Dashed,
         points: curves::medians(done, run.result.duration),
     });
-    Block::Chart(Chart::Line(LineChart {
-        title: format!(
-            "{}Spikes over time, and what they waited for",
-            shown.prefix(run)
-        ),
-        note: None,
-        x: Axis::new("time", Unit::Seconds, Scale::Linear),
-        y: Axis::new("latency", Unit::Nanoseconds, Scale::Log),
-        lines: dots.chain(median).collect(),
-    }))
+    let title = shown.prefix(run) + "Spikes over time, and what they waited for";
+    let y = Axis::new("latency", Unit::Nanoseconds, Scale::Log);
+    let lines = dots.chain(median).collect();
+    Block::Chart(Chart::Line(LineChart::over_time(title, y, lines)))
 }
 
 fn highest_spikes<'s, 'a>(shown: &'s Shown<'a>) -> Vec<(&'s Run<'a>, &'a Spike)> {

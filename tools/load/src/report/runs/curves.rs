@@ -44,12 +44,8 @@ struct Drawn<'a> {
 }
 
 pub(super) fn percentiles(shown: &Shown<'_>) -> Vec<Block> {
-    let curve = |drawn: &Drawn<'_>| Line {
-        name: drawn.name.clone(),
-        colour: drawn.colour,
-        stroke: Stroke::Solid,
-        points: curve(&drawn.operation.latency),
-    };
+    let curve =
+        |it: &Drawn<'_>| Line::solid(it.name.clone(), it.colour, curve(&it.operation.latency));
     let chart = |(title, drawn): (String, Vec<Drawn<'_>>)| {
         percentile_chart(&title, drawn.iter().map(curve).collect())
     };
@@ -60,23 +56,16 @@ pub(super) fn percentiles(shown: &Shown<'_>) -> Vec<Block> {
 pub(super) fn percentiles_of_sides(runs: &[RunResult], point: &Comparison) -> Block {
     let line = |(colour, side): (usize, &String)| {
         let is_meant = |pairing: &Pairing| pairing.point == point.point && pairing.side == *side;
-        let mut all = Latency::new();
-        for run in runs {
-            if run.partial.is_none() && run.pairing.as_ref().is_some_and(is_meant) {
-                all.add(
-                    &point
-                        .operation
-                        .as_ref()
-                        .map_or_else(|| run.latency(), |name| run.latency_of(name)),
-                );
-            }
-        }
-        Line {
-            name: side.clone(),
-            colour,
-            stroke: Stroke::Solid,
-            points: curve(&all),
-        }
+        let is_own =
+            |run: &&RunResult| run.partial.is_none() && run.pairing.as_ref().is_some_and(is_meant);
+        let latencies = runs
+            .iter()
+            .filter(is_own)
+            .map(|run| match &point.operation {
+                Some(name) => run.latency_of(name),
+                None => run.latency(),
+            });
+        Line::solid(side.clone(), colour, curve(&latencies.sum()))
     };
     let sides = [&point.ours, &point.theirs].into_iter().enumerate();
     percentile_chart(&point.qualified(&point.point), sides.map(line).collect())
@@ -84,11 +73,8 @@ pub(super) fn percentiles_of_sides(runs: &[RunResult], point: &Comparison) -> Bl
 
 /// Draws the curve of a run beside that of a saved one.
 pub(super) fn percentiles_beside(run: &RunResult, saved: &RunResult) -> Block {
-    let line = |name: &str, colour, run: &RunResult| Line {
-        name: name.to_owned(),
-        colour,
-        stroke: Stroke::Solid,
-        points: curve(&run.latency()),
+    let line = |name: &str, colour, run: &RunResult| {
+        Line::solid(name.to_owned(), colour, curve(&run.latency()))
     };
     percentile_chart(
         "all operations",
@@ -118,12 +104,8 @@ pub(super) fn syncs(shown: &Shown<'_>) -> Vec<Block> {
     let chart = |run: &Run<'_>| {
         let members = run.result.members.iter().enumerate();
         let lines = Vec::from_iter(members.filter_map(|(colour, member)| {
-            Some(Line {
-                name: format!("{} ({})", member.name, member.role.name()),
-                colour,
-                stroke: Stroke::Solid,
-                points: curve(&member.syncs.as_ref()?.unpack()),
-            })
+            let points = curve(&member.syncs.as_ref()?.unpack());
+            Some(Line::solid(member.with_role(), colour, points))
         }));
         let title = format!("syncs of the log during {}", run.name);
         (!lines.is_empty()).then(|| percentile_chart(&title, lines))
@@ -184,28 +166,18 @@ pub(super) fn over_time(shown: &Shown<'_>) -> Vec<Block> {
                     .iter()
                     .map(|interval| interval.latency.summary().count),
             );
-            let line = |name: String, stroke: Stroke, of: fn(&Interval) -> f64| Line {
-                name,
-                colour: drawn.colour,
-                stroke,
-                points: series
-                    .iter()
-                    .map(|interval| (middle(interval), of(interval)))
-                    .collect(),
+            let line = |name, of: fn(&Interval) -> f64| {
+                Line::solid(name, drawn.colour, points(&series, of))
             };
-            rates.push(line(drawn.name.clone(), Stroke::Solid, rate));
-            let p99 = |name: &str| match with_median {
-                true => format!("{name} p99"),
-                false => name.to_owned(),
-            };
-            latencies.push(line(p99(&drawn.name), Stroke::Solid, |interval| {
-                latency(interval, interval.latency.summary().p99_ns)
-            }));
+            rates.push(line(drawn.name.clone(), rate));
             if with_median {
-                let name = format!("{} p50", drawn.name);
-                latencies.push(line(name, Stroke::Dashed, |interval| {
-                    latency(interval, interval.latency.summary().p50_ns)
-                }));
+                latencies.push(line(format!("{} p99", drawn.name), p99));
+                latencies.push(Line {
+                    stroke: Stroke::Dashed,
+                    ..line(format!("{} p50", drawn.name), p50)
+                });
+            } else {
+                latencies.push(line(drawn.name.clone(), p99));
             }
         }
         let (y, kind) = if with_median {
@@ -213,53 +185,30 @@ pub(super) fn over_time(shown: &Shown<'_>) -> Vec<Block> {
         } else {
             ("p99", "p99")
         };
+        let rate = Axis::new("rate", Unit::PerSecond, Scale::Linear);
+        let rate_title = format!("{title}: acknowledged per second");
+        let latency = Axis::new(y, Unit::Nanoseconds, Scale::Log);
         let charts = [
-            (
-                "acknowledged per second",
-                "rate",
-                Unit::PerSecond,
-                Scale::Linear,
-                rates,
-                None,
-            ),
-            (
-                kind,
-                y,
-                Unit::Nanoseconds,
-                Scale::Log,
-                latencies,
-                samples_note(99.0, samples),
-            ),
+            LineChart::over_time(rate_title, rate, rates),
+            LineChart {
+                note: samples_note(99.0, samples),
+                ..LineChart::over_time(format!("{title}: {kind}"), latency, latencies)
+            },
         ];
-        for (kind, name, unit, scale, lines, note) in charts {
-            blocks.push(Block::Chart(Chart::Line(LineChart {
-                title: format!("{title}: {kind}"),
-                note,
-                x: Axis::new("time", Unit::Seconds, Scale::Linear),
-                y: Axis::new(name, unit, scale),
-                lines,
-            })));
-        }
+        blocks.extend(charts.map(|chart| Block::Chart(Chart::Line(chart))));
     }
     blocks
 }
 
 /// Returns the points of an operation's median over time.
 pub(super) fn medians(operation: &OpResult, duration: Duration) -> Vec<(f64, f64)> {
-    let point = |interval: &Interval| {
-        (
-            middle(interval),
-            latency(interval, interval.latency.summary().p50_ns),
-        )
-    };
-    shortened(&operation.series, duration, POINTS_MAX)
-        .iter()
-        .map(point)
-        .collect()
+    points(&shortened(&operation.series, duration, POINTS_MAX), p50)
 }
 
-fn middle(interval: &Interval) -> f64 {
-    f64::from(interval.second) + interval.length.as_secs_f64() / 2.0
+/// Returns a figure of each interval, at its middle.
+fn points(series: &[Interval], of: fn(&Interval) -> f64) -> Vec<(f64, f64)> {
+    let middle = |it: &Interval| f64::from(it.second) + it.length.as_secs_f64() / 2.0;
+    series.iter().map(|it| (middle(it), of(it))).collect()
 }
 
 /// Groups lines into charts.
@@ -286,12 +235,10 @@ fn charts<'a>(shown: &'a Shown<'a>) -> Vec<(String, Vec<Drawn<'a>>)> {
         let operations = here().flat_map(|run| run.result.operations.iter());
         for name in distinct(operations.map(|operation| operation.name.as_str())) {
             let drawn = here().filter_map(|run| {
-                let mut operations = run.result.operations.iter();
-                let operation = operations.find(|operation| operation.name == name)?;
                 Some(Drawn {
                     name: run.group.clone(),
                     colour: run.colour,
-                    operation,
+                    operation: run.result.operation(name)?,
                     duration: run.result.duration,
                 })
             });
@@ -327,6 +274,14 @@ fn curve(latency: &Latency) -> Vec<(f64, f64)> {
 
 fn rate(interval: &Interval) -> f64 {
     interval.count() as f64 / interval.length.as_secs_f64()
+}
+
+fn p50(interval: &Interval) -> f64 {
+    latency(interval, interval.latency.summary().p50_ns)
+}
+
+fn p99(interval: &Interval) -> f64 {
+    latency(interval, interval.latency.summary().p99_ns)
 }
 
 /// Returns NaN, which interrupts the line, if the interval has no latency.

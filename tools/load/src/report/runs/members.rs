@@ -1,7 +1,7 @@
 //! Latency by member and role, and the members' own metrics on the time axis of the load.
 
 use super::Shown;
-use crate::report::chart::{Axis, Line, LineChart, Scale, Stroke};
+use crate::report::chart::{Axis, Line, LineChart, Scale};
 use crate::report::{Block, Chart, Unit};
 use crate::result::{MemberResult, Reading};
 
@@ -10,21 +10,12 @@ pub(super) fn table(shown: &Shown<'_>) -> Vec<Block> {
     if rows.is_empty() {
         return Vec::new();
     }
-    let latency = |member: &MemberResult, share| {
-        let all = &member.requests.latency;
-        (all.quantile_ns(share), all.count())
-    };
     let table = shown
         .table(&rows)
         .name("member", |(_, member)| member.name.as_str())
         .name("role", |(_, member)| member.role.name())
         .count("count", |(_, member)| member.requests.count())
-        .percentile(50.0, |(_, member)| latency(member, 0.5))
-        .percentile(99.0, |(_, member)| latency(member, 0.99))
-        .time("max", |(_, member)| {
-            let (ns, count) = latency(member, 1.0);
-            (count > 0).then_some(ns)
-        })
+        .latencies(&[50.0, 99.0], |(_, it)| it.requests.latency.summary())
         .count("errors", |(_, member)| member.requests.error_count())
         .figure("log sync", Unit::Nanoseconds, |(_, member)| {
             member.mean(|reading| reading.sync_mean_ns)
@@ -39,15 +30,10 @@ pub(super) fn table(shown: &Shown<'_>) -> Vec<Block> {
 /// Returns the charts of the metrics. Several runs have one line each, for the highest figure among their members.
 pub(super) fn over_time(shown: &Shown<'_>) -> Vec<Block> {
     let chart = |title: &str, name, unit, of: fn(&Reading) -> Option<f64>| {
-        let line = |name, colour, member: &MemberResult| Line {
-            name,
-            colour,
-            stroke: Stroke::Solid,
-            points: member
-                .readings
-                .iter()
-                .filter_map(|reading| Some((reading.at_seconds, of(reading)?)))
-                .collect(),
+        let line = |name, colour, member: &MemberResult| {
+            let point = |reading: &Reading| Some((reading.at_seconds, of(reading)?));
+            let points = member.readings.iter().filter_map(point);
+            Line::solid(name, colour, points.collect())
         };
         let mut lines = Vec::new();
         for run in &shown.runs {
@@ -58,13 +44,9 @@ pub(super) fn over_time(shown: &Shown<'_>) -> Vec<Block> {
                 .enumerate()
                 .filter(|(_, member)| member.mean(of).is_finite());
             if shown.single() {
-                lines.extend(members.map(|(colour, member)| {
-                    line(
-                        format!("{} ({})", member.name, member.role.name()),
-                        colour,
-                        member,
-                    )
-                }));
+                lines.extend(
+                    members.map(|(colour, member)| line(member.with_role(), colour, member)),
+                );
             } else {
                 let highest = members.max_by(|a, b| a.1.mean(of).total_cmp(&b.1.mean(of)));
                 lines.extend(highest.map(|(_, member)| {
@@ -81,15 +63,9 @@ pub(super) fn over_time(shown: &Shown<'_>) -> Vec<Block> {
         } else {
             ", highest member of each run"
         };
-        has_values.then(|| {
-            Block::Chart(Chart::Line(LineChart {
-                note: None,
-                title: format!("{title}{which}"),
-                x: Axis::new("time", Unit::Seconds, Scale::Linear),
-                y: Axis::new(name, unit, Scale::Linear),
-                lines,
-            }))
-        })
+        let y = Axis::new(name, unit, Scale::Linear);
+        let chart = LineChart::over_time(format!("{title}{which}"), y, lines);
+        has_values.then_some(Block::Chart(Chart::Line(chart)))
     };
     let charts = [
         chart("Server CPU", "share of one CPU", Unit::Share, |reading| {

@@ -32,11 +32,7 @@ pub(super) fn table(comparison: &Comparison) -> Option<Block> {
     let table = Table::of(&rows)
         .name("over all runs", |(name, _)| name.as_str())
         .count("samples", |(_, all)| all.count)
-        .percentile(50.0, |(_, all)| (all.p50_ns, all.count))
-        .percentile(90.0, |(_, all)| (all.p90_ns, all.count))
-        .percentile(99.0, |(_, all)| (all.p99_ns, all.count))
-        .percentile(99.9, |(_, all)| (all.p999_ns, all.count))
-        .time("max", |(_, all)| all.max_ns);
+        .latencies(&[50.0, 90.0, 99.0, 99.9], |(_, all)| *all);
     (!rows.is_empty()).then(|| table.block())
 }
 

@@ -47,10 +47,7 @@ pub(super) fn compare(shown: &Shown<'_>, saved: &[RunResult]) -> Vec<Block> {
             )));
         }
         for done in &run.result.operations {
-            let before = old
-                .operations
-                .iter()
-                .find(|before| before.name == done.name);
+            let before = old.operation(&done.name);
             rows.extend(before.map(|before| (run, (done, old, before))));
         }
     }

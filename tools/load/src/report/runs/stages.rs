@@ -74,10 +74,7 @@ fn rest_us(run: &RunResult, row: &Breakdown) -> Option<f64> {
         Class::Write => &[Kind::Put, Kind::Txn, Kind::Create, Kind::Delete],
         Class::Read | Class::Local => &[Kind::Get, Kind::Range],
     };
-    let mut all = Latency::new();
-    for kind in kinds {
-        all.add(&run.latency_of(kind.name()));
-    }
+    let all: Latency = kinds.iter().map(|kind| run.latency_of(kind.name())).sum();
     let total_us = all.quantile_ns(row.percent / 100.0) as f64 / 1e3;
     (all.count() > 0).then(|| (total_us - row.length_us()).max(0.0))
 }
