@@ -49,19 +49,13 @@ impl Cost {
         rate: f64,
         wanted: Duration,
     ) -> Option<Duration> {
-        step_time(
-            puts_left.checked_sub(self.fill_puts)?,
-            rate * self.puts_per_operation,
-            wanted,
-        )
+        let puts_left = puts_left.checked_sub(self.fill_puts)?;
+        let rate = rate * self.puts_per_operation;
+        let seconds_left = puts_left as f64 / rate;
+        let time = Duration::from_secs_f64((seconds_left / STEP_DIVISOR).min(wanted.as_secs_f64()));
+        let time = time.max(STEP_TIME_MIN.min(wanted));
+        (puts_in(rate, time) <= puts_left).then_some(time)
     }
-}
-
-fn step_time(puts_left: u64, rate: f64, wanted: Duration) -> Option<Duration> {
-    let seconds_left = puts_left as f64 / rate;
-    let time = Duration::from_secs_f64((seconds_left / STEP_DIVISOR).min(wanted.as_secs_f64()));
-    let time = time.max(STEP_TIME_MIN.min(wanted));
-    (puts_in(rate, time) <= puts_left).then_some(time)
 }
 
 /// Returns the most puts that start at `rate` within `time`.
@@ -107,7 +101,11 @@ mod tests {
     #[test]
     fn steps_fit() {
         let (mut left, mut rate, mut times) = (400_000, 500.0, Vec::new());
-        while let Some(time) = step_time(left, rate, Duration::from_secs(6)) {
+        let cost = Cost {
+            fill_puts: 0,
+            puts_per_operation: 1.0,
+        };
+        while let Some(time) = cost.step_time(left, rate, Duration::from_secs(6)) {
             left = left.checked_sub(puts_in(rate, time)).expect("it fits");
             times.push(time.as_millis());
             rate *= 2.0;

@@ -37,12 +37,7 @@ impl Baseline {
     pub(crate) fn of(now: &Outcome<Benchmark>, saved: &Outcome<Benchmark>) -> Baseline {
         let (name, both) = (&saved.found.label, [saved, now]);
         let row = |name: &str, [old, new]: [Option<String>; 2]| {
-            [
-                name,
-                old.as_deref().unwrap_or("-"),
-                new.as_deref().unwrap_or("-"),
-            ]
-            .map(str::to_owned)
+            [Some(name.to_owned()), old, new].map(|it| it.unwrap_or("-".to_owned()))
         };
         let quantile =
             |share| both.map(|it| Some(time(it.found.runs.first()?.latency().quantile_ns(share))));
@@ -58,13 +53,8 @@ impl Baseline {
         // A setting that one side does not tell is no difference.
         let [old, new] = both.map(facts);
         let changed = new.into_iter().filter_map(|(name, new)| {
-            Some(row(
-                &name,
-                [
-                    Some(old.get(&name).filter(|old| **old != new)?.clone()),
-                    Some(new),
-                ],
-            ))
+            let old = old.get(&name).filter(|old| **old != new)?;
+            Some([name, old.clone(), new])
         });
         rows.extend(changed);
         let [old, new] = both.map(|it| it.found.hardware());

@@ -8,7 +8,7 @@ use kontiki_harness::messages::DeleteRangeResponse;
 
 use super::allowance::Cost;
 use super::site::{self, Site};
-use super::{CALL_TIME_MAX, KEY_BYTES, KEYS, Link, Prepared, RATE_DEFAULT, allowance, preflight};
+use super::{CALL_TIME_MAX, KEY_BYTES, KEYS, Link, Prepared, RATE_DEFAULT, allowance};
 use crate::flags::Failure;
 use crate::generators::{GENERATORS_MAX, Generators, Place, Session};
 use crate::report::Unit;
@@ -174,7 +174,7 @@ impl Prepared<'_> {
             return Ok(());
         };
         self.found.rack_risk.clone_from(&site.rack_risk);
-        let preflights = kontiki_client::at_all(&site.members, |member| preflight(site, member, 0));
+        let preflights = kontiki_client::at_all(&site.members, |member| site.preflight(member, 0));
         self.found.preflights = preflights.collect::<Result<_, _>>()?;
         // One host at a time, so that the probes do not meet.
         for member in site.members.iter().filter(|_| site.members.len() > 1) {

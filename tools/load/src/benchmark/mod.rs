@@ -34,7 +34,7 @@ use crate::output::note;
 use crate::report::number::{counted, listed, time};
 use crate::report::pairs::distinct;
 use crate::report::{Facts, Unit};
-use crate::run::{self, RateOrder, RunError, RunSpec, Survey, whole_ns};
+use crate::run::{self, RunError, RunSpec, Survey, whole_ns};
 use crate::shape::{RATE_MAX, RampSpec, Shape};
 use crate::workload::{PREFIX_DEFAULT, PrefixLoad, WorkloadSpec, file};
 
@@ -236,10 +236,9 @@ impl<'a> Prepared<'a> {
             [self.first_rate(), spec.rate_max.unwrap_or(0.0)].map(|it| Unit::PerSecond.format(it));
         let highest = spec
             .rate_max
-            .map_or(String::new(), |_| format!(", or it reaches {highest}"));
-        let workload = (spec.workload.as_ref()).map_or(String::new(), |path| {
-            format!(", and then the workload {},", path.display())
-        });
+            .map_or_default(|_| format!(", or it reaches {highest}"));
+        let workload = (spec.workload.as_ref())
+            .map_or_default(|path| format!(", and then the workload {},", path.display()));
         note(format_args!("Target: {}", self.survey));
         note(format_args!(
             "  load:     puts of {} B{workload} from {}. The rate begins at {first}, and doubles until p99 exceeds {}{highest}.\n            \
@@ -329,7 +328,7 @@ impl<'a> Prepared<'a> {
         };
         for (member, checked) in site.members.iter().zip(&mut found.preflights) {
             note(format_args!("Measuring the disks of {}", member.name));
-            *checked = preflight(site, member, DISK_SECONDS)?;
+            *checked = site.preflight(member, DISK_SECONDS)?;
             check_stop(stop)?;
         }
         Ok(())
@@ -346,17 +345,14 @@ impl<'a> Prepared<'a> {
             p99_max: spec.p99_max,
         };
         let (mut puts_left, mut lowest) = (self.puts_max, None);
-        let mut measure = |load: &RunSpec, rate: f64, order| {
+        let mut measure = |load: &RunSpec, rate: f64, is_first: bool| {
             if spec.compact && lowest.is_some() {
                 self.compact().map_err(RunError::Preparation)?;
                 puts_left = self.puts_max;
             }
             let cost = self.cost(&load.workload);
             // A sixth is for the warm-up.
-            let wanted = spec.duration.mul_f64(match order {
-                RateOrder::First => 2.4,
-                RateOrder::Later => 1.2,
-            });
+            let wanted = spec.duration.mul_f64(if is_first { 2.4 } else { 1.2 });
             let step_time = cost.step_time(puts_left, rate, wanted);
             found.limit = match step_time {
                 None if spec.compact => {
@@ -386,7 +382,7 @@ impl<'a> Prepared<'a> {
                 ..load.clone()
             };
             let run = run::run(&step, stop)?;
-            if lowest.is_none() || order == RateOrder::First && self.workload.is_none() {
+            if lowest.is_none() || is_first && self.workload.is_none() {
                 lowest = Some(run.clone());
             }
             Ok(Some((run, step)))
@@ -394,14 +390,12 @@ impl<'a> Prepared<'a> {
         let mut load = self.load.clone();
         if let Some(workload) = &self.workload {
             // The floor of the hardware needs plain puts.
-            measure(&load, spec.rate().min(RATE_DEFAULT), RateOrder::Later)?;
+            measure(&load, spec.rate().min(RATE_DEFAULT), false)?;
             (load.workload, load.label) = (workload.clone(), "workload".to_owned());
         }
-        let best = run::search(ramp, true, stop, |rate, order| {
-            match rate >= ramp.start_rate {
-                true => measure(&load, rate, order),
-                false => Ok(None),
-            }
+        let best = run::search(ramp, true, stop, |rate| match rate >= ramp.start_rate {
+            true => measure(&load, rate, rate == ramp.start_rate),
+            false => Ok(None),
         })?;
         found
             .runs
@@ -466,11 +460,4 @@ impl<'a> Prepared<'a> {
             .ok_or("it has printed no conclusion")?
             .to_owned())
     }
-}
-
-fn preflight(site: &Site, member: &site::Member, seconds: u32) -> Result<Preflight, String> {
-    Ok(Preflight {
-        member: member.name.clone(),
-        output: site.preflight(member, seconds)?,
-    })
 }

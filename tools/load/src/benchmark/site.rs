@@ -9,6 +9,7 @@ use kontiki_client::shell::{join, quote};
 use kontiki_client::ssh::{self, AS_ROOT, EXIT_SSH};
 use serde::Deserialize;
 
+use super::Preflight;
 use crate::connect::ConnectFlags;
 use crate::generators::Place;
 
@@ -74,7 +75,7 @@ impl Site {
     }
 
     /// Returns the output of `kontiki preflight` for each disk of a member. Loads them for twice `seconds`.
-    pub(super) fn preflight(&self, member: &Member, seconds: u32) -> Result<String, String> {
+    pub(super) fn preflight(&self, member: &Member, seconds: u32) -> Result<Preflight, String> {
         let Member {
             name,
             destination,
@@ -103,7 +104,10 @@ impl Site {
         let [out, errors] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
         let errors = errors.trim().replace(char::is_control, " ");
         match (output.status.code(), out.split_once(IS_MEMBER)) {
-            (Some(0), Some((_, text))) => Ok(text.trim().to_owned()),
+            (Some(0), Some((_, text))) => Ok(Preflight {
+                member: name.clone(),
+                output: text.trim().to_owned(),
+            }),
             (Some(0), None) if out.contains(IS_OTHER) => Err(format!(
                 "the host at {destination} does not run the member {name} at {}; check the inventory, or deploy it",
                 member.client_address

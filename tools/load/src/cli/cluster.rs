@@ -46,7 +46,7 @@ pub(super) fn compare(spec: &compare::Spec, outputs: &RunOutputs) -> Result<(), 
         // The report must also tell of runs that are missing.
         let note = |why| format!("{}: {why}", crate::result::COMPARISON_FAILED);
         first.notes.extend(failure.as_ref().map(note));
-        outputs.deliver(outcome.runs)?;
+        outputs.deliver(outcome.runs, &[])?;
     }
     ended(failure)
 }

@@ -360,7 +360,7 @@ impl<W: clap::Args> LoadArguments<W> {
         }
         let partial = runs.iter().find_map(|run| run.partial.clone());
         let failed = failures(&runs);
-        self.outputs.deliver_beside(runs, saved)?;
+        self.outputs.deliver(runs, saved)?;
         if let Some(why) = partial {
             return Err(format!("partial result: {why}").into());
         }
@@ -415,6 +415,14 @@ impl<W: clap::Args> LoadArguments<W> {
                 format!("--connections {connections} exceeds --in-flight {in_flight}").into(),
             );
         }
+        let loop_shape = match shape.rate.first().copied() {
+            None => Shape::Closed { in_flight },
+            Some(rate) => Shape::Open {
+                rate,
+                poisson: shape.poisson,
+                in_flight_max: in_flight,
+            },
+        };
         let (endpoints, access) = self.connect.resolve()?;
         Ok(RunSpec {
             label: match self.guard.label.as_str() {
@@ -422,7 +430,6 @@ impl<W: clap::Args> LoadArguments<W> {
                 "" => Vec::from_iter(workload.mix().map(|(it, _)| it.kind.name())).join("+"),
                 label => label.to_owned(),
             },
-            endpoints,
             access,
             // Without the flag, the command line does not show where the load goes.
             announces: !self.quiet || !self.connect.names_cluster(),
@@ -430,15 +437,6 @@ impl<W: clap::Args> LoadArguments<W> {
             reads_metrics: !self.no_metrics,
             spares_quota: true,
             leader_only: shape.target == TargetArgument::Leader,
-            workload,
-            shape: match shape.rate.first().copied() {
-                None => Shape::Closed { in_flight },
-                Some(rate) => Shape::Open {
-                    rate,
-                    poisson: shape.poisson,
-                    in_flight_max: in_flight,
-                },
-            },
             connections,
             threads: shape.threads,
             spins: shape.spin,
@@ -455,15 +453,13 @@ impl<W: clap::Args> LoadArguments<W> {
             patience: self.time.patience,
             server_pids: self.server_pids.clone(),
             compact_every: self.data.compact_every,
-            successes: None,
             record: self.record.clone().map(|path| RecordSpec {
                 path,
                 exclusive: self.exclusive,
                 clock: RecordClock::start(),
             }),
             progress: !self.quiet,
-            generators: None,
-            place: (0, 1),
+            ..RunSpec::new(endpoints, workload, loop_shape)
         })
     }
 

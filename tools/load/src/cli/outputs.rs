@@ -188,17 +188,8 @@ impl RunOutputs {
             .try_for_each(|output| check_distinct(input, output))
     }
 
-    /// Prints the report of these runs, and writes the requested files.
-    pub(super) fn deliver(&self, runs: Vec<RunResult>) -> Result<(), Failure> {
-        self.deliver_beside(runs, &[])
-    }
-
-    /// Delivers the runs with a comparison to `saved` ones. JSON and CSV have only the new runs.
-    pub(super) fn deliver_beside(
-        &self,
-        runs: Vec<RunResult>,
-        saved: &[RunResult],
-    ) -> Result<(), Failure> {
+    /// Prints the report of these runs beside the `saved` ones, and writes the files. JSON and CSV have only the new runs.
+    pub(super) fn deliver(&self, runs: Vec<RunResult>, saved: &[RunResult]) -> Result<(), Failure> {
         let mut file = ResultFile::new(runs);
         file.figures = pairs::figures(&file.runs);
         let (runs, json) = (&file.runs, || file.to_json());
@@ -256,11 +247,8 @@ fn numbered(path: &Path, index: usize) -> PathBuf {
     }
     let mut name = path.file_stem().unwrap_or_default().to_owned();
     name.push(format!("-{}", index + 1));
-    if let Some(extension) = path.extension() {
-        name.push(".");
-        name.push(extension);
-    }
-    path.with_file_name(name)
+    let extension = path.extension().unwrap_or_default();
+    path.with_file_name(name).with_added_extension(extension)
 }
 
 #[cfg(test)]
@@ -301,7 +289,7 @@ mod tests {
             files,
             ..RunOutputs::default()
         };
-        outputs.deliver(Vec::new()).expect("written");
+        outputs.deliver(Vec::new(), &[]).expect("written");
         let read = ResultFile::read(&out.join("result.json")).expect("read");
         assert_eq!(read, ResultFile::new(Vec::new()));
         let mut names: Vec<_> = std::fs::read_dir(&out)

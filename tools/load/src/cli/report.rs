@@ -91,7 +91,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
         runs[0].notes.extend(warning);
         runs = Vec::from_iter(RunResult::merge(runs));
     }
-    arguments.outputs.deliver(runs)
+    arguments.outputs.deliver(runs, &[])
 }
 
 /// Fails if the runs differ in program, version, number of members, or side of a comparison. Returns a warning if they

@@ -93,7 +93,7 @@ impl Guard {
                             it?.runs.first()
                         }
                     });
-                    return own.map_or(Vec::new(), |own| bound.violations(own, old));
+                    return own.map_or_default(|own| bound.violations(own, old));
                 }
             };
             Vec::from_iter(bound.violation(name, own.ok_or(missing), old))

@@ -20,10 +20,9 @@ use crate::wire::Access;
 const SHOWN_LINES_MAX: usize = 2;
 const DATA_DIR_NAME: &str = "kontiki-load-data";
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Placement {
     /// Each member on one CPU, in turn. The last CPU is reserved for the generator if there are more CPUs than members.
-    #[default]
     Spread,
     /// Any CPU, as the kernel decides.
     Free,

@@ -32,9 +32,6 @@ const MEASURED_WRITES_PER_SECOND: u64 = 20;
 const MEASURED_SYNCS: usize = 5;
 /// Size of one write in the measurement.
 const PAGE_BYTES: usize = 4096;
-/// Limit of attempts to remove a group after its last process has left.
-const REMOVE_ATTEMPTS_MAX: usize = 50;
-const REMOVE_PAUSE: Duration = Duration::from_millis(20);
 /// Action that fails if the kernel does not move a process.
 const HOLDING: &str = "slowing the syncs of a member";
 const MEASURING: &str = "measuring a sync";
@@ -47,7 +44,7 @@ const JANITOR: &str = "read -r nothing; for attempt in $(seq 600); do [ -d \"$1\
 pub struct SyncThrottle {
     group: PathBuf,
     sync_time: Duration,
-    /// Removes the group when this process cannot any more.
+    /// Removes the group in the end, even if this process is killed.
     janitor: Child,
 }
 
@@ -139,13 +136,7 @@ impl Drop for SyncThrottle {
             // Ignore errors: the process may have ended.
             let _ = fs::write(home.join(PROCESSES), pid);
         }
-        for _ in 0..REMOVE_ATTEMPTS_MAX {
-            if fs::remove_dir(&self.group).is_ok() || !self.group.exists() {
-                break;
-            }
-            std::thread::sleep(REMOVE_PAUSE);
-        }
-        // The script tries again if the group is still there.
+        // The script then removes the group.
         drop(self.janitor.stdin.take());
         let _ = self.janitor.wait();
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::point::{
-    ClosedLoop, Connections, Data, FanOut, HIGHEST_IN_FLIGHT, OpenLoop, Operation, Pace, SteadyLoad,
+    ClosedLoop, Connections, Data, FanOut, HIGHEST_IN_FLIGHT, Operation, Pace, SteadyLoad,
 };
 use crate::shape::Shape;
 use crate::workload::{KUBE_MIX, Kind, PrefixLoad, STAMP_BYTES};
@@ -38,6 +38,12 @@ impl Load {
             leader_only: false,
             warm_up_min: Duration::ZERO,
         }
+    }
+
+    /// Returns an open loop of `rate` puts per second.
+    pub(super) fn of_rate(rate: f64, connections: Connections, data: &Data) -> Load {
+        let (workload, shape) = (Operation::Put.workload(data), Shape::steady(rate));
+        Load::new(workload, shape, connections.count(HIGHEST_IN_FLIGHT))
     }
 
     /// Returns the load of one client at the leader.
@@ -130,27 +136,6 @@ impl ClosedLoop {
         };
         let connections = self.connections.count(self.in_flight);
         Load::new(self.operation.workload(data), shape, connections)
-    }
-}
-
-impl OpenLoop {
-    /// Returns the closed loop that finds the highest rate of a side.
-    pub(super) fn highest(&self) -> ClosedLoop {
-        ClosedLoop {
-            operation: Operation::Put,
-            in_flight: HIGHEST_IN_FLIGHT,
-            connections: self.connections,
-        }
-    }
-
-    /// Returns the load at `rate` operations per second.
-    pub(super) fn load(&self, rate: f64, data: &Data) -> Load {
-        let connections = self.connections.count(HIGHEST_IN_FLIGHT);
-        Load::new(
-            Operation::Put.workload(data),
-            Shape::steady(rate),
-            connections,
-        )
     }
 }
 

@@ -31,8 +31,8 @@ use crate::report::pairs::median;
 use crate::result::{Pairing, RunResult, busy_warning};
 
 use point::{
-    Connections, Data, IDLE_CLIENTS_MAX, IN_FLIGHT_MAX, Measure, Operation, Pace, Point, Rate,
-    SteadyLoad, grid, measured,
+    ClosedLoop, Connections, Data, HIGHEST_IN_FLIGHT, IDLE_CLIENTS_MAX, IN_FLIGHT_MAX, Measure,
+    Operation, Pace, Point, Rate, SteadyLoad, grid, measured,
 };
 use side::{OTHERS_DETAIL, Side};
 use steady::SteadyFlags;
@@ -181,8 +181,8 @@ impl Spec {
             | Point::Steady(_) => load,
             Point::Idle { .. } => self.idle_duration,
             // A closed loop finds the rate first, once for each pair or for each run.
-            Point::Open(open) if open.rate == Rate::HighestOfTheirs => load * 3 / 2,
-            Point::Open(_) => load * 2,
+            Point::Open(Rate::HighestOfTheirs, _) => load * 3 / 2,
+            Point::Open(..) => load * 2,
             Point::WatchedPuts(..) => load * 3,
             // Each rate takes two loads, and a search tries two to five rates.
             Point::LeaseExpiries(_) => load * 8,
@@ -215,14 +215,8 @@ pub enum CompareError {
     #[error("{0}")]
     Other(#[from] Failure),
     /// A run ended early, or had wrong or missing responses.
-    #[error("{side}, {point}: {why}")]
-    Marred {
-        side: String,
-        point: String,
-        why: String,
-    },
-    #[error("CPU time: {0}")]
-    Cpu(#[from] std::io::Error),
+    #[error("{0}")]
+    Marred(String),
 }
 
 /// Result of a comparison.
@@ -282,15 +276,19 @@ pub fn compare(spec: &Spec, sides: &[ClusterOptions; 2], stop: &Arc<AtomicBool>)
         if let Point::Steady(steady) = point {
             return run_steady(&this, steady, &mut etcd_rates);
         }
-        let Point::Open(open) = point else {
+        let Point::Open(rate, connections) = *point else {
             return this.run(point, 0.0);
         };
-        let closed = Point::Closed(open.highest());
+        let closed = Point::Closed(ClosedLoop {
+            operation: Operation::Put,
+            in_flight: HIGHEST_IN_FLIGHT,
+            connections,
+        });
         let find = |index| {
             let finder = side(index, format!("to find the highest rate: {closed}"), pair);
             highest_rate(&finder, &closed)
         };
-        let (highest, share) = match (open.rate, of_theirs) {
+        let (highest, share) = match (rate, of_theirs) {
             (Rate::HalfOfOwn, _) => (find(index)?, 0.5),
             (Rate::HighestOfTheirs, Some((at, rate))) if at == (*point, pair) => (rate, 1.0),
             (Rate::HighestOfTheirs, _) => (find(THEIRS)?, 1.0),
@@ -409,14 +407,14 @@ fn run_all(
                 continue;
             }
             let result = match run(index, &point, pair) {
-                Err(marred @ CompareError::Marred { .. }) => {
+                Err(marred @ CompareError::Marred(_)) => {
                     progress.step(planned, &marred);
                     outcome.failed.push(marred);
                     continue;
                 }
                 result => result?,
             };
-            let side = names[index].clone();
+            let side = &names[index];
             if let Some(operation) = operation
                 && let Some(why) = judge::refusal(operation, &result)
             {
@@ -429,10 +427,8 @@ fn run_all(
             }
             progress.step(planned, progress_line(&result));
             if !result.is_clean() {
-                let (point, why) = (point.to_string(), judge::failures(&result));
-                outcome
-                    .failed
-                    .push(CompareError::Marred { side, point, why });
+                let why = format!("{side}, {point}: {}", judge::failures(&result));
+                outcome.failed.push(CompareError::Marred(why));
             }
             outcome.runs.push(result);
         }

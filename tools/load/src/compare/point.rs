@@ -125,13 +125,6 @@ pub(super) struct ClosedLoop {
     pub(super) connections: Connections,
 }
 
-/// Open loop of puts. A closed loop finds its rate right before each pair or run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct OpenLoop {
-    pub(super) rate: Rate,
-    pub(super) connections: Connections,
-}
-
 /// Rate at which puts start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Rate {
@@ -187,8 +180,8 @@ impl fmt::Display for FanOut {
 pub(super) enum Point {
     /// Fixed number of operations in flight.
     Closed(ClosedLoop),
-    /// Puts at a fixed rate, whether the server keeps up or not.
-    Open(OpenLoop),
+    /// Puts at a fixed rate, whether the server keeps up or not. A closed loop finds it right before each pair or run.
+    Open(Rate, Connections),
     /// No requests.
     Idle {
         /// Number of connected clients.
@@ -217,12 +210,12 @@ impl fmt::Display for Point {
                 closed.in_flight,
                 closed.connections.text(closed.in_flight)
             ),
-            Point::Open(open) => {
-                let rate = match open.rate {
+            Point::Open(rate, connections) => {
+                let rate = match rate {
                     Rate::HighestOfTheirs => "the opponent's highest rate",
                     Rate::HalfOfOwn => "half of its own highest rate",
                 };
-                let connections = open.connections.text(HIGHEST_IN_FLIGHT);
+                let connections = connections.text(HIGHEST_IN_FLIGHT);
                 write!(f, "put, open loop at {rate}, {connections}")
             }
             Point::Steady(steady) => {
@@ -282,7 +275,7 @@ pub(super) fn measured(
     connections: Connections,
     idle_clients: usize,
 ) -> Vec<Point> {
-    let open = |rate| vec![Point::Open(OpenLoop { rate, connections })];
+    let open = |rate| vec![Point::Open(rate, connections)];
     distinct(measures.iter().flat_map(|measure| match measure {
         Measure::Idle => vec![
             Point::Idle { clients: 0 },
@@ -349,7 +342,7 @@ impl Point {
     pub(super) fn operation(&self) -> Option<Operation> {
         match self {
             Point::Closed(closed) => Some(closed.operation),
-            Point::Open(_) | Point::OneClient | Point::Steady(_) => Some(Operation::Put),
+            Point::Open(..) | Point::OneClient | Point::Steady(_) => Some(Operation::Put),
             Point::WatchEvents(..) | Point::WatchedPuts(..) => Some(Operation::Watch),
             Point::LeaseExpiries(_) => Some(Operation::LeaseRenew),
             Point::Idle { .. } | Point::WatchMemory => None,

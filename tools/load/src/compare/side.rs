@@ -11,6 +11,7 @@ use super::optimum::Samples;
 use super::point::Point;
 use super::{CompareError, Spec, baseline, judge};
 use crate::cluster::{Cluster, ClusterOptions, Placement};
+use crate::flags::Failure;
 use crate::measure::cpu::MachineTime;
 use crate::measure::machine_cpus;
 use crate::result::{CpuCost, Pairing, RunResult};
@@ -44,13 +45,15 @@ impl Side<'_> {
             cluster.seat_leader(self.stop)?;
         }
         let led_before = cluster.status().leader();
-        let before = Shares::read(cluster)?;
+        let shares =
+            || Shares::read(cluster).map_err(|error| Failure::from(format!("CPU time: {error}")));
+        let before = shares()?;
         let mut result = Fresh {
             side: self,
             cluster,
         }
         .measure(point, rate)?;
-        let after = Shares::read(cluster)?;
+        let after = shares()?;
         if result.is_clean() && result.steady.is_none() {
             // The notes of a good run are of no interest in a comparison.
             result.notes.clear();
@@ -102,11 +105,8 @@ impl Side<'_> {
 
     /// Returns an error that fails this run, and not the whole comparison.
     pub(super) fn failed(&self, why: impl ToString) -> CompareError {
-        CompareError::Marred {
-            side: self.pairing.side.clone(),
-            point: self.pairing.point.clone(),
-            why: why.to_string(),
-        }
+        let Pairing { side, point, .. } = &self.pairing;
+        CompareError::Marred(format!("{side}, {point}: {}", why.to_string()))
     }
 }
 
@@ -117,7 +117,7 @@ impl Fresh<'_> {
         let failed = |why| self.side.failed(why);
         match point {
             Point::Closed(closed) => run(&closed.load(data)),
-            Point::Open(open) => run(&open.load(rate, data)),
+            Point::Open(_, connections) => run(&Load::of_rate(rate, *connections, data)),
             Point::Steady(steady) => self.steady(steady, rate),
             Point::OneClient => self.one_client(),
             Point::Idle { clients } => block_on(self.idle(*clients)).map_err(failed),
@@ -194,7 +194,7 @@ struct Shares {
 }
 
 impl Shares {
-    fn read(cluster: &Cluster) -> Result<Shares, CompareError> {
+    fn read(cluster: &Cluster) -> std::io::Result<Shares> {
         let mut known = CpuCost::of_process(std::process::id())?.total();
         for pid in cluster.pids() {
             known += CpuCost::of_process(pid)?.total();
@@ -220,13 +220,7 @@ impl Shares {
     }
 
     fn share(&self, later: &Shares, time: Duration) -> f64 {
-        let cpus = machine_cpus();
-        let whole = later.at.saturating_duration_since(self.at).as_secs_f64() * cpus as f64;
-        if whole > 0.0 {
-            time.as_secs_f64() / whole
-        } else {
-            0.0
-        }
+        time.div_duration_f64(later.at - self.at) / machine_cpus() as f64
     }
 }
 

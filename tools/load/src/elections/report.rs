@@ -97,7 +97,7 @@ fn facts(seen: &Seen, elections_max: Option<u64>) -> Facts {
     let (count, puts) = (&seen.count, &seen.puts);
     let mut facts = Facts::default();
 
-    let allowed = elections_max.map_or_else(String::new, |max| format!(", {max} allowed"));
+    let allowed = elections_max.map_or_default(|max| format!(", {max} allowed"));
     let (elections, duration) = (count.elections(), seconds(seen.duration_ns));
     facts.add("elections", format!("{elections} in {duration}{allowed}"));
     facts.add("terms", format!("{} -> {}", count.first_term, count.term));

@@ -69,7 +69,7 @@ pub(super) fn blocks(found: &Failovers) -> Vec<Block> {
     let mut table = Table::of(&rows);
     if found.cells.len() > 1 {
         table = table.name("heartbeat, timeout", |((both, ..), _)| {
-            both.map_or_else(String::new, |both| both.to_string())
+            both.map_or_default(|both| both.to_string())
         });
     }
     let table = table

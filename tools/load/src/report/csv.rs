@@ -35,7 +35,7 @@ pub fn operations(runs: &[RunResult]) -> String {
                 operation.error_count().to_string(),
                 optional(run.server_us_per_operation()),
                 run.server_rss_bytes()
-                    .map_or_else(String::new, |bytes| bytes.to_string()),
+                    .map_or_default(|bytes| bytes.to_string()),
                 optional(run.server_cpu().map(|cpu| cpu.total().as_secs_f64())),
                 optional(run.generator_us_per_operation()),
                 as_text(run.partial.as_deref().unwrap_or_default()),
@@ -122,7 +122,7 @@ fn latency(successes: u64, all: &Summary) -> impl Iterator<Item = String> {
 }
 
 fn optional(value: Option<f64>) -> String {
-    value.map_or_else(String::new, |value| format!("{value:.3}"))
+    value.map_or_default(|value| format!("{value:.3}"))
 }
 
 /// Adds an apostrophe where a spreadsheet would evaluate the field as a formula.

@@ -396,7 +396,7 @@ fn overview(shown: &Shown<'_>) -> Block {
         .name("workload", |([.., workload], _)| workload.as_str())
         .name("started", |(_, runs)| {
             let first = runs.iter().map(|run| run.started).min();
-            first.map_or_else(String::new, stamp)
+            first.map_or_default(stamp)
         })
         .count("runs", |(_, runs)| runs.len() as u64)
         .count("partial", |(_, runs)| {

@@ -125,10 +125,7 @@ impl WatchStream {
             .get(watcher as usize)
             .or(self.watchers.first());
         let load = own.map_or(0, |(load, _)| *load);
-        PrefixKind {
-            load,
-            kind: Kind::Event,
-        }
+        Kind::Event.at(load)
     }
 }
 
@@ -322,10 +319,7 @@ impl CallTable {
         let all = Vec::from_iter(self.missing_events().filter(|(_, missing)| *missing > 0));
         let why = "an acknowledged put was not seen by a watcher of its key";
         for (load, missing) in all {
-            let events = self.tally.of(PrefixKind {
-                load,
-                kind: Kind::Event,
-            });
+            let events = self.tally.of(Kind::Event.at(load));
             events.add_errors("event missing", why, missing);
             (0..missing).for_each(|_| events.add_timeout(waited_ns));
         }
@@ -468,10 +462,7 @@ impl CallTable {
         }
         for (load, end_ns) in self.requests.overdue(self.window.until_ns) {
             if self.window.holds(end_ns) && end_ns <= now_ns {
-                let expiries = self.tally.of(PrefixKind {
-                    load,
-                    kind: Kind::Expiry,
-                });
+                let expiries = self.tally.of(Kind::Expiry.at(load));
                 expiries.add_error(TIMEOUT, "the key is still there");
                 expiries.add_timeout(now_ns.saturating_sub(end_ns));
             }
@@ -658,9 +649,8 @@ impl CallTable {
             if event.deleted {
                 let end_ns = self.requests.ended(events.load, event.key);
                 if let Some(end_ns) = end_ns.filter(|end_ns| self.window.holds(*end_ns)) {
-                    let kind = Kind::Expiry;
-                    self.tally
-                        .done(PrefixKind { kind, ..events }, now_ns.saturating_sub(end_ns));
+                    let expiries = Kind::Expiry.at(events.load);
+                    self.tally.done(expiries, now_ns.saturating_sub(end_ns));
                 }
                 continue;
             }

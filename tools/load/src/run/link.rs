@@ -147,8 +147,7 @@ impl Link {
                     // Read the clock after the data: a response must not seem older than it is.
                     let at_ns = clock();
                     self.connection
-                        .receive(&buffer[..count], &mut |event| sink(event, at_ns))
-                        .map_err(|fault| fault.0)?;
+                        .receive(&buffer[..count], &mut |event| sink(event, at_ns))?;
                     // A short read has emptied the socket.
                     if count < READ_BYTES && !self.place.endpoint.is_secure() {
                         break;

@@ -54,7 +54,7 @@ pub use compact::Compactions;
 pub(crate) use compact::{check_compaction, compact_all, compact_beside};
 pub(crate) use quota::{Gauge, put_bytes};
 pub use ramp::ramp;
-pub(crate) use ramp::{RateOrder, search};
+pub(crate) use ramp::search;
 pub use record::{RecordClock, RecordSpec};
 pub(crate) use successes::whole_ns;
 pub use successes::{Gap, SuccessCounter};
@@ -474,16 +474,14 @@ impl Workers {
             let thread = std::thread::Builder::new().name(format!("worker-{number}"));
             workers.threads.push(thread.spawn(body)?);
         }
-        let mut ready = 0;
-        while ready < plan.worker_count {
+        for _ in 0..plan.worker_count {
             match workers.notes.recv() {
-                Ok(WorkerEvent::Ready) => ready += 1,
-                Ok(WorkerEvent::Failed(why)) => {
+                Ok(WorkerEvent::Prepared(Ok(()))) => {}
+                Ok(WorkerEvent::Prepared(Err(why))) => {
                     workers.dismiss();
                     return Err(RunError::Preparation(why));
                 }
-                Ok(_) => {}
-                Err(_) => return Err(RunError::Preparation("a thread panicked".into())),
+                _ => return Err(RunError::Preparation("a thread panicked".into())),
             }
         }
         Ok(workers)
@@ -541,18 +539,15 @@ fn work(
     notes: &SyncSender<WorkerEvent>,
 ) {
     let worker = worker.map_err(|error| error.to_string());
+    let worker = worker.and_then(|mut worker| worker.prepare(stop).map(|()| worker));
+    let prepared = worker.as_ref().map(drop).map_err(String::clone);
     // Ignore errors: the main thread has given up.
-    match worker.and_then(|mut worker| worker.prepare(stop).map(|()| worker)) {
-        Err(why) => {
-            let _ = notes.send(WorkerEvent::Failed(why));
-        }
-        Ok(mut worker) => {
-            let _ = notes.send(WorkerEvent::Ready);
-            if let Ok((begin_ns, window)) = go.recv() {
-                let ending = worker.load(begin_ns, window, stop, notes);
-                let _ = notes.send(WorkerEvent::Finished(Box::new(ending)));
-            }
-        }
+    let _ = notes.send(WorkerEvent::Prepared(prepared));
+    if let Ok(mut worker) = worker
+        && let Ok((begin_ns, window)) = go.recv()
+    {
+        let ending = worker.load(begin_ns, window, stop, notes);
+        let _ = notes.send(WorkerEvent::Finished(Box::new(ending)));
     }
 }
 
@@ -635,13 +630,15 @@ impl Coordinator<'_> {
 
     /// Returns the begin of the measured part, never before the planned one.
     fn begins_ns(&self) -> u64 {
-        let observed_ns = self.edges.map_or(0, Edges::begin_ns);
+        let observed_ns = self
+            .edges
+            .map_or(0, |it| it.begin_ns.load(Ordering::Relaxed));
         observed_ns.max(self.window.from_ns)
     }
 
     /// Measures the costs again after a new last success.
     fn follow_end(&mut self, watched: &mut Watched) {
-        let end_ns = self.edges.map_or(0, Edges::end_ns);
+        let end_ns = self.edges.map_or(0, |it| it.end_ns.load(Ordering::Relaxed));
         if end_ns > self.done_ns {
             self.done_ns = end_ns;
             watched.look();
@@ -727,7 +724,7 @@ impl Coordinator<'_> {
                 stop.store(true, Ordering::Relaxed);
             }
             WorkerEvent::Finished(ending) => self.endings.push(*ending),
-            WorkerEvent::Ready | WorkerEvent::Failed(_) => {}
+            WorkerEvent::Prepared(_) => {}
         }
     }
 

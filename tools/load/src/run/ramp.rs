@@ -12,17 +12,10 @@ use crate::result::{Generator, OpResult, RampStep, RunResult};
 use crate::shape::{Ramp, RampSpec};
 use crate::workload::Kind;
 
-/// Place of a rate in a search. A repeated rate keeps its place.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RateOrder {
-    First,
-    Later,
-}
-
 /// Searches for the highest rate that holds. Returns the result of the best step, with all steps.
 pub fn ramp(spec: &RunSpec, ramp: RampSpec, stop: &Arc<AtomicBool>) -> Result<RunResult, RunError> {
     let mut is_first = true;
-    search(ramp, spec.progress, stop, |rate, _| {
+    search(ramp, spec.progress, stop, |rate| {
         let step = spec.step(rate, std::mem::take(&mut is_first));
         Ok(Some((run(&step, stop)?, step)))
     })
@@ -33,18 +26,14 @@ pub(crate) fn search(
     ramp: RampSpec,
     shows_progress: bool,
     stop: &AtomicBool,
-    mut measure: impl FnMut(f64, RateOrder) -> Result<Option<(RunResult, RunSpec)>, RunError>,
+    mut measure: impl FnMut(f64) -> Result<Option<(RunResult, RunSpec)>, RunError>,
 ) -> Result<RunResult, RunError> {
     let mut search = Ramp::new(ramp);
     let mut steps: Vec<RampStep> = Vec::new();
     let mut best: Option<RunResult> = None;
     let (mut last, mut failure, mut has_repeated) = (None, None, false);
     while let Some(rate) = search.next_rate() {
-        let order = match rate == ramp.start_rate {
-            true => RateOrder::First,
-            false => RateOrder::Later,
-        };
-        let (result, spec) = match measure(rate, order) {
+        let (result, spec) = match measure(rate) {
             Ok(Some(measured)) => measured,
             Ok(None) => break,
             Err(error) if steps.is_empty() => return Err(error),
@@ -100,7 +89,7 @@ pub(crate) fn search(
                 (false, None) => "fails once; repeating",
                 (false, Some(_)) => "does not hold",
             };
-            let left = search.steps_left().map_or_else(String::new, |steps| {
+            let left = search.steps_left().map_or_default(|steps| {
                 let time = time_left((spec.warm_up + spec.duration) * steps);
                 format!("; the search has about {time}")
             });
@@ -237,8 +226,7 @@ mod tests {
                 p99_max: Duration::from_secs(1),
             };
             let mut rates = Vec::new();
-            let measure = |rate, order| {
-                assert_eq!(order == RateOrder::First, rate < 200.0);
+            let measure = |rate| {
                 let workload = PrefixLoad::puts("k", 1, 1, 1);
                 let spec = RunSpec::new(Vec::new(), workload, Shape::steady(rate));
                 let (mut run, mut puts) = (RunResult::begin(""), OpResult::new(Kind::Put.name()));

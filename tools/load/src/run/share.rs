@@ -51,15 +51,9 @@ impl RunSpec {
     /// Describes the whole load of `count` generators. `merged` has the parameters that only a run knows.
     pub(crate) fn describe_shares(&self, merged: &Workload, count: usize) -> Workload {
         let mut whole = describe(self, self.connections, self.threads);
-        whole
-            .parameters
-            .insert("generators".into(), count.to_string());
-        for (name, value) in &merged.parameters {
-            whole
-                .parameters
-                .entry(name.clone())
-                .or_insert(value.clone());
-        }
+        let own = std::mem::replace(&mut whole.parameters, merged.parameters.clone());
+        let generators = ("generators".to_owned(), count.to_string());
+        whole.parameters.extend(own.into_iter().chain([generators]));
         whole
     }
 }

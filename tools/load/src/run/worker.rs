@@ -106,16 +106,14 @@ impl Plan {
 /// Message of a thread to the main thread.
 #[derive(Debug)]
 pub(super) enum WorkerEvent {
-    /// The thread is ready for the load.
-    Ready,
+    /// The thread is ready for the load. After an error, no other message follows.
+    Prepared(Result<(), String>),
     /// Counts of one second.
     Sample(Sample),
     /// A member has rejected the token. Dropped if the queue is full.
     RejectedToken(Endpoint),
     /// All connections are lost for too long. Only `Finished` follows.
     Lost(String),
-    /// The thread could not begin. No other message follows.
-    Failed(String),
     Finished(Box<Totals>),
 }
 
@@ -347,9 +345,7 @@ impl Worker {
                     self.links[link].place.endpoint.clone(),
                 ));
             }
-            if self.calls.last_counted_ns > 0 {
-                self.plan.edges.done(self.calls.last_counted_ns);
-            }
+            (self.plan.edges.end_ns).fetch_max(self.calls.last_counted_ns, Ordering::Relaxed);
             let now_ns = self.plan.now_ns();
             let second = window.second(now_ns);
             if second > self.second {
@@ -436,7 +432,7 @@ impl Worker {
             let from_ns = self.calls.window.from_ns;
             if !self.caught_up && schedule.next_ns() >= from_ns {
                 self.caught_up = true;
-                self.plan.edges.begin(now_ns.max(from_ns));
+                (self.plan.edges.begin_ns).fetch_min(now_ns.max(from_ns), Ordering::Relaxed);
             }
         }
         self.flush();

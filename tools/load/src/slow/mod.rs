@@ -8,6 +8,7 @@
 
 mod report;
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -153,10 +154,7 @@ pub struct Sample {
 impl Slowness {
     /// Returns the measured phases without duplicates, the healthy one first.
     pub fn phases(&self) -> Vec<Phase> {
-        let mut phases: Vec<Phase> = self.samples.iter().map(|sample| sample.phase).collect();
-        phases.sort_unstable();
-        phases.dedup();
-        phases
+        Vec::from_iter(BTreeSet::from_iter(self.samples.iter().map(|it| it.phase)))
     }
 
     pub fn of(&self, phase: Phase) -> impl Iterator<Item = &Sample> {
@@ -252,7 +250,7 @@ impl Experiment for Spec {
         parameters.add("value size", format!("{} B", self.setup.value_size));
         parameters.add("measured part of a phase", ms(self.duration));
         parameters.add("slow network, each way", ms(self.network_delay));
-        let sync_time = found.sync_time.map_or_else(String::new, ms);
+        let sync_time = found.sync_time.map_or_default(ms);
         parameters.add("a slow sync, measured alone", sync_time);
     }
 }

@@ -90,8 +90,7 @@ pub enum Event<'a> {
 }
 
 /// Fatal error of the connection, in words.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fault(pub String);
+pub type Fault = String;
 
 /// State of a call with more than one message, or with an incomplete one. Most calls never need it.
 #[derive(Debug, Default)]
@@ -270,7 +269,7 @@ impl Connection {
             self.send_rest(id);
         }
         if self.http2.unsent_bytes() > 2 * UNSENT_BYTES_MAX {
-            return Err(Fault("the server does not read the requests".into()));
+            return Err("the server does not read the requests".into());
         }
         self.retire()
     }
@@ -281,7 +280,7 @@ impl Connection {
         let Some(farewell) = self.http2.farewell() else {
             return Ok(());
         };
-        let fault = Fault(response::retired(farewell));
+        let fault = response::retired(farewell);
         if farewell.reason != Reason::NO_ERROR {
             return Err(fault);
         }
@@ -397,5 +396,5 @@ impl Connection {
 }
 
 fn broke(closed: Closed) -> Fault {
-    Fault(format!("HTTP/2 protocol error by the server: {closed}"))
+    format!("HTTP/2 protocol error by the server: {closed}")
 }

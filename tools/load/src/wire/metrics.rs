@@ -36,14 +36,11 @@ impl MemberFacts for Metrics {
     }
 
     fn build(&self) -> Option<(&'static str, String)> {
-        let ((program, version), commit) = (
-            self.program()?,
-            self.label("kontiki_source_commit", "commit"),
-        );
-        Some((
-            program,
-            commit.map_or(version.to_owned(), |commit| format!("{version}+{commit}")),
-        ))
+        let (program, version) = self.program()?;
+        Some(match self.label("kontiki_source_commit", "commit") {
+            Some(commit) => (program, format!("{version}+{commit}")),
+            None => (program, version.to_owned()),
+        })
     }
 
     fn settings(&self) -> BTreeMap<String, String> {

@@ -222,7 +222,7 @@ fn hostile_farewell() {
     let farewell = b"\x00\x00\x00\x01\x00\x00\x00\x0btoo_many_pings";
     let (seen, result) = received(&mut connection, &frame(GOAWAY, 0, 0, farewell));
     assert!(seen.is_empty(), "{seen:?}");
-    let fault = result.expect_err("the connection is over").0;
+    let fault = result.expect_err("the connection is over");
     assert!(
         fault.ends_with("ENHANCE_YOUR_CALM too_many_pings"),
         "{fault}"

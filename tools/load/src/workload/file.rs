@@ -278,7 +278,7 @@ pub(crate) fn text(
         for ((key, value), (_, default)) in entries(load).into_iter().zip(&defaults) {
             if value != *default || matches!(key, "prefix" | "keys" | "value-size") {
                 let mark = if key == "prefix" { '-' } else { ' ' };
-                let comment = comment(index, key).map_or(String::new(), |it| format!("  # {it}"));
+                let comment = comment(index, key).map_or_default(|it| format!("  # {it}"));
                 text += &format!("  {mark} {key}: {value}{comment}\n");
             }
         }

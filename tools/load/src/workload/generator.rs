@@ -95,12 +95,11 @@ impl RequestGenerator {
     /// Skips a request that cannot be sent in time, and returns its operation.
     pub(crate) fn unsent(&mut self) -> PrefixKind {
         let PrefixKind { load, kind } = self.choose();
-        let kind = match kind {
-            Kind::Expiry if self.loads[load].unkeyed.is_empty() => Kind::Grant,
-            Kind::Expiry => Kind::Put,
-            kind => kind,
-        };
-        PrefixKind { load, kind }
+        match kind {
+            Kind::Expiry if self.loads[load].unkeyed.is_empty() => Kind::Grant.at(load),
+            Kind::Expiry => Kind::Put.at(load),
+            kind => kind.at(load),
+        }
     }
 
     /// Writes the request for a watcher of a load.

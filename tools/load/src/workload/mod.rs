@@ -75,6 +75,10 @@ impl Kind {
         Kind::Create,
     ];
 
+    pub(crate) fn at(self, load: usize) -> PrefixKind {
+        PrefixKind { load, kind: self }
+    }
+
     /// Returns whether such a request takes space.
     pub(crate) fn writes(self) -> bool {
         !matches!(self, Kind::Get | Kind::Range | Kind::Renew)

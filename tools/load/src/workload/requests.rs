@@ -12,7 +12,7 @@ use crate::wire::Method;
 use super::keys::{KeyPicker, scattered, write_key};
 use super::messages::{self, Answer, prefix_end};
 use super::values::ValueMaker;
-use super::{Effect, KeyOrder, Kind, PrefixKind, PrefixLoad, RequestInfo, Revisions};
+use super::{Effect, KeyOrder, Kind, PrefixLoad, RequestInfo, Revisions};
 
 /// Limit of created keys that wait for their deletion. Further ones stay.
 const CREATED_MAX: usize = 1 << 20;
@@ -146,9 +146,8 @@ impl LoadRequests {
     }
 
     fn asked(&self, kind: Kind, method: Method, subject: i64) -> RequestInfo {
-        let load = self.load;
         RequestInfo {
-            operation: PrefixKind { load, kind },
+            operation: kind.at(self.load),
             method,
             subject,
             floor: 0,

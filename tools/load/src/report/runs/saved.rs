@@ -6,19 +6,11 @@ use crate::report::number::lacks_samples;
 use crate::report::{Block, Cell, Unit};
 use crate::result::{OpResult, RunResult};
 
-type Figure = fn(&RunResult, &OpResult) -> f64;
-
-/// Name, unit, quantile of a percentile, and value.
-const FIGURES: [(&str, Unit, Option<f64>, Figure); 3] = [
-    ("rate", Unit::PerSecond, None, |run, done| {
-        run.per_second(done.count())
-    }),
-    ("p50", Unit::Nanoseconds, Some(0.5), |_, done| {
-        quantile(done, 0.5)
-    }),
-    ("p99", Unit::Nanoseconds, Some(0.99), |_, done| {
-        quantile(done, 0.99)
-    }),
+/// Name, unit, and quantile of a percentile.
+const FIGURES: [(&str, Unit, Option<f64>); 3] = [
+    ("rate", Unit::PerSecond, None),
+    ("p50", Unit::Nanoseconds, Some(0.5)),
+    ("p99", Unit::Nanoseconds, Some(0.99)),
 ];
 
 pub(super) fn compare(shown: &Shown<'_>, saved: &[RunResult]) -> Vec<Block> {
@@ -54,7 +46,12 @@ pub(super) fn compare(shown: &Shown<'_>, saved: &[RunResult]) -> Vec<Block> {
     let mut table = shown
         .table(&rows)
         .name("operation", |(_, (done, ..))| done.name.as_str());
-    for (name, unit, share, of) in FIGURES {
+    for (name, unit, share) in FIGURES {
+        let of = |run: &RunResult, done: &OpResult| match share {
+            None => run.per_second(done.count()),
+            Some(_) if done.latency.count() == 0 => f64::NAN,
+            Some(share) => done.latency.quantile_ns(share) as f64,
+        };
         let is_marked =
             |done: &OpResult| share.is_some_and(|share| lacks_samples(done.latency.count(), share));
         table = table
@@ -86,13 +83,6 @@ pub(super) fn compare(shown: &Shown<'_>, saved: &[RunResult]) -> Vec<Block> {
         blocks.push(curves::percentiles_beside(result, old));
     }
     blocks
-}
-
-fn quantile(done: &OpResult, share: f64) -> f64 {
-    match done.latency.count() {
-        0 => f64::NAN,
-        _ => done.latency.quantile_ns(share) as f64,
-    }
 }
 
 fn change(ratio: f64) -> String {

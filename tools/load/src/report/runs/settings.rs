@@ -32,10 +32,7 @@ impl<'a> Settings<'a> {
 
     /// Lists the settings that are not defaults.
     pub(super) fn list(&self) -> Vec<Block> {
-        let facts = self
-            .1
-            .iter()
-            .map(|name| ((*name).to_owned(), self.shown(name)));
+        let facts = self.all().filter(|(name, _)| self.1.contains(&**name));
         let list = (!self.1.is_empty()).then(|| Block::Facts(Facts(facts.collect())));
         let note = "All other flags in the metrics have their defaults.";
         let note = (self.1.len() < self.0.len()).then(|| Block::Text(note.to_owned()));
