@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::wire::{MemberFacts as _, Metrics};
+use crate::wire::{Metrics, metrics};
 
 /// The puts take at most this part of the free quota and budget.
 const FREE_DIVISOR: f64 = 10.0;
@@ -28,7 +28,7 @@ pub(super) fn bytes_max(page: &Metrics) -> Option<u64> {
 
 /// Returns whether a member keeps a fixed number of revisions; `None` if it does not tell.
 pub(super) fn compacts_by_revision(page: &Metrics) -> Option<bool> {
-    let settings = page.settings();
+    let settings = metrics::settings(page);
     let mode = settings.get("--auto-compaction-mode")?;
     let retention = settings.get("--auto-compaction-retention")?;
     Some(mode == "revision" && !retention.trim_matches('0').is_empty())

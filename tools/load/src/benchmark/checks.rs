@@ -13,7 +13,7 @@ use crate::flags::Failure;
 use crate::generators::{GENERATORS_MAX, Generators, Place, Session};
 use crate::report::Unit;
 use crate::run;
-use crate::wire::{MemberFacts as _, Method};
+use crate::wire::{Method, metrics};
 use crate::workload::messages::delete_prefix;
 use crate::workload::{Kind, PREFIX_DEFAULT, WorkloadSpec};
 
@@ -72,7 +72,7 @@ impl Prepared<'_> {
                 format!("cannot read the free quota in the metrics of {name}; use `kontiki-load put`, which may fill most of it")
             })?;
             self.bytes_max = self.bytes_max.min(bytes_max);
-            builds.extend(page.as_ref().and_then(|page| Some(page.build()?.1)));
+            builds.extend(page.as_ref().and_then(|page| Some(metrics::build(page)?.1)));
             let doubt = match page.as_ref().and_then(allowance::compacts_by_revision) {
                 Some(false) => continue,
                 _ if spec.push_out_history || spec.compact => continue,

@@ -109,13 +109,8 @@ impl Prefixes {
         let (prefix, _) = self.prefix_of(key);
         let has_room = self.all.len() < PREFIXES_MAX || self.all.contains_key(prefix);
         self.has_overflowed |= !has_room;
-        self.all
-            .entry(if has_room {
-                prefix.to_vec()
-            } else {
-                Vec::new()
-            })
-            .or_default()
+        let name = if has_room { prefix } else { &[] };
+        self.all.entry(name.to_vec()).or_default()
     }
 
     /// Returns the key at which the sample continues; `None` at the end.

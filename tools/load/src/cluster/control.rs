@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use kontiki_client::Retry;
 use kontiki_harness::client::{Client, block_on};
 use kontiki_harness::cluster::{member_name, status_of};
 use kontiki_harness::messages::{MOVE_LEADER, MoveLeaderRequest, MoveLeaderResponse};
@@ -202,16 +203,11 @@ fn wait(
     done: fn(&ClusterStatus) -> bool,
 ) -> Result<ClusterStatus, Failure> {
     let start = Instant::now();
-    loop {
-        let status = request();
-        if done(&status) {
-            return Ok(status);
-        }
-        if start.elapsed() > time_max {
-            return Err(format!("timed out waiting for {what}; last status: {status:?}").into());
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
+    let attempt = || match request() {
+        status if done(&status) => Ok(status),
+        status => Err(format!("timed out waiting for {what}; last status: {status:?}").into()),
+    };
+    Retry::every(POLL_INTERVAL).run(|_| start.elapsed() <= time_max, attempt)
 }
 
 /// Counts lines with one of `texts`. The rest of a line above [`LOG_LINE_BYTES_MAX`] counts as another line.

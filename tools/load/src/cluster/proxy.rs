@@ -262,7 +262,7 @@ async fn pump(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut gate: Gate) {
     }
 }
 
-/// Delayed bytes of one direction with their arrival times, in order.
+/// Delayed bytes of one direction with their earliest arrival times. No packet passes the one before it.
 #[derive(Default)]
 struct DelayLine {
     packets: VecDeque<(Instant, Vec<u8>)>,
@@ -271,12 +271,9 @@ struct DelayLine {
 
 impl DelayLine {
     fn enter(&mut self, bytes: &[u8], delay: Duration) {
-        let mut due = Instant::now() + delay;
-        if let Some((last, _)) = self.packets.back() {
-            due = due.max(*last);
-        }
         self.bytes += bytes.len();
-        self.packets.push_back((due, bytes.to_vec()));
+        self.packets
+            .push_back((Instant::now() + delay, bytes.to_vec()));
     }
 
     /// Returns the arrival time of the next packet; now if there is none.

@@ -2,7 +2,7 @@
 
 use super::Operation;
 use crate::result::{ErrorCount, RunResult};
-use crate::workload::Kind;
+use crate::workload::{Kind, counted};
 
 /// gRPC code of a missing method.
 const UNIMPLEMENTED: &str = "Unimplemented";
@@ -59,8 +59,7 @@ pub(super) fn leader(
         let others = cpus.iter().filter(|other| **other == Some(cpu)).count() - 1;
         let company = match others {
             0 => "alone".to_owned(),
-            1 => "with 1 other member".to_owned(),
-            count => format!("with {count} other members"),
+            count => format!("with {}", counted(count as u64, "other member")),
         };
         format!("member {} on CPU {cpu}, {company}", member + 1)
     };

@@ -2,10 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Change, ClientView, Fault, FollowerPut, History, opening, report};
+use super::{Change, ClientView, Fault, FollowerPut, History};
 use crate::cluster::Settings;
-use crate::experiment::Found;
-use crate::report::{Block, Report};
 use crate::result::sum;
 
 /// Findings of a run or a sweep.
@@ -170,65 +168,10 @@ impl Trial {
     }
 }
 
-impl Found for Failovers {
-    const NAME: &'static str = "failover";
-    const FORMAT: u32 = 2;
-
-    fn is_empty(&self) -> bool {
-        // A recorded history is a result even without a complete trial.
-        let is_empty = |cell: &Cell| cell.trials.is_empty() && cell.history.is_none();
-        self.cells.iter().all(is_empty)
-    }
-
-    fn sentence(&self) -> String {
-        opening::sentence(self)
-    }
-
-    fn opening(&self) -> Vec<Block> {
-        [report::violations(self), opening::blocks(self)].concat()
-    }
-
-    fn show(&self, report: &mut Report) {
-        report::show(self, report);
-    }
-
-    fn csv(&self) -> String {
-        report::csv(self)
-    }
-
-    fn failures(&self) -> Vec<String> {
-        let violations = sum(self.trials().flat_map(|trial| [trial.lost, trial.stale]));
-        let history = sum(self.cells.iter().map(Cell::violations)) - violations;
-        let count = |fails: fn(&&Trial) -> bool| self.trials().filter(fails).count();
-        let stuck = count(|trial| trial.first_put_ns.is_none());
-        let half = count(|trial| !trial.recovered()) - stuck;
-        let failed = || self.cells.iter().filter_map(|cell| cell.failed.as_ref());
-        let cells = self.cells.len();
-        let is_untimed = |cell: &Cell| !cell.trials.is_empty() && cell.timed().next().is_none();
-        let reasons = [
-            self.cells
-                .iter()
-                .any(is_untimed)
-                .then(|| "no fault caused an election; raise --after".to_owned()),
-            (violations > 0).then(|| format!("{violations} lost or stale results")),
-            (history > 0).then(|| format!("{history} violations in the recorded history")),
-            (stuck > 0).then(|| format!("{stuck} trials without an acknowledged put in time")),
-            (half > 0)
-                .then(|| format!("{half} trials in which not every other endpoint served in time")),
-            failed().next().map(|first| {
-                let count = failed().count();
-                format!("{count} of {cells} cells failed, the first one: {first}")
-            }),
-        ];
-        let gaps = self.cells.iter().flat_map(Cell::gaps);
-        let gaps = gaps.map(|gap| format!("the recorded history is incomplete: {gap}"));
-        reasons.into_iter().flatten().chain(gaps).collect()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::experiment::Found as _;
 
     /// Goal: a cell that failed is a failure of the whole, one that servers refuse is not.
     #[test]

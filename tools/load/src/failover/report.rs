@@ -1,12 +1,15 @@
-//! Report and CSV file about failovers.
+//! Report, CSV file and failures of a run about failovers.
 
 use std::collections::BTreeSet;
 
 use clap::ValueEnum as _;
 use serde_json::json;
 
-use super::{CELLS_MAX, Cell, EXAMPLES_MAX, Failovers, Fault, FollowerPut, MOMENTS_MS, Trial};
+use super::{
+    CELLS_MAX, Cell, EXAMPLES_MAX, Failovers, Fault, FollowerPut, MOMENTS_MS, Trial, opening,
+};
 use crate::cluster::Settings;
+use crate::experiment::Found;
 use crate::report::chart::{Axis, HeatCell, HeatMap, Scale, Strip, StripChart};
 use crate::report::number::{lacks_samples, time, whole};
 use crate::report::{Block, Chart, Columns, Facts, Report, Table, Unit, csv, table};
@@ -37,65 +40,113 @@ const FIGURES: [Figure; 5] = [
     ("rejoin after the fault", false, |trial| Some(trial.heal_ns)),
 ];
 
-/// Adds the sections of trials, or of a sweep if there is more than one cell.
-pub(super) fn show(found: &Failovers, report: &mut Report) {
-    let (heading, clients) = ("Clients of each member", super::clients::blocks(found));
-    match found.cells.len() {
-        1 => report.lead(heading, clients),
-        _ => report.push(heading, clients),
-    }
-    report.push("Checks", checks(found));
-    let percentiles = Block::Text(format!(
-        "Percentiles are values that occurred. \"never\" means not within the trial, for puts within {}; \
-         it ranks above all times.",
-        time(found.recovery_max_ns)
-    ));
-    let Some(cell) = super::opening::only_cell(found) else {
-        let blocks = [vec![percentiles], grid(found)].concat();
-        return report.push("Heartbeat interval and election timeout", blocks);
-    };
-    report.push(
-        "Failover",
-        [vec![percentiles], times_by_fault(cell)].concat(),
-    );
-    report.push(
-        "Puts through the followers of a killed leader",
-        follower_puts(cell),
-    );
-    let trials = Table::of(&cell.trials)
-        .name("trial", |trial| trial.number.to_string())
-        .name("fault", fault_of)
-        .name("victim", |trial| {
-            format!("member {}, {}", trial.member_name(), trial.role())
-        })
-        .name("terms", |trial| {
-            format!("{} -> {}", trial.term_before, trial.term_after)
-        })
-        .time("first put", first_put_ns)
-        .time("first read", |trial| trial.first_read_ns)
-        .time("all others", |trial| trial.all_endpoints_ns)
-        .time("longest gap", |trial| trial.longest_gap_ns)
-        .count("puts", |trial| trial.acknowledged)
-        .count("unanswered", |trial| trial.unanswered)
-        .count("lost", |trial| trial.lost)
-        .count("stale", |trial| trial.stale);
-    report.push("Trials", vec![trials.block()]);
-}
+impl Found for Failovers {
+    const NAME: &'static str = "failover";
+    const FORMAT: u32 = 2;
 
-/// Formats one row for each trial.
-pub(super) fn csv(found: &Failovers) -> String {
-    let columns = "heartbeat_ms,election_ms,trial,fault,member,led,term_before,term_after,first_put_ns,first_read_ns,\
-                   all_endpoints_ns,longest_gap_ns,heal_ns,acknowledged,unanswered,took_effect,reads,lost,stale,change";
-    let rows = found.cells.iter().flat_map(|cell| {
-        cell.trials.iter().map(|trial| {
-            let mut row = json!(trial);
-            row["trial"] = json!(trial.number);
-            row["heartbeat_ms"] = json!(cell.settings.map(|both| both.heartbeat_ms));
-            row["election_ms"] = json!(cell.settings.map(|both| both.election_ms));
-            row
-        })
-    });
-    csv::of_objects(columns, rows)
+    fn is_empty(&self) -> bool {
+        // A recorded history is a result even without a complete trial.
+        let is_empty = |cell: &Cell| cell.trials.is_empty() && cell.history.is_none();
+        self.cells.iter().all(is_empty)
+    }
+
+    fn sentence(&self) -> String {
+        opening::sentence(self)
+    }
+
+    fn opening(&self) -> Vec<Block> {
+        [violations(self), opening::blocks(self)].concat()
+    }
+
+    /// Adds the sections of trials, or of a sweep if there is more than one cell.
+    fn show(&self, report: &mut Report) {
+        let (heading, clients) = ("Clients of each member", super::clients::blocks(self));
+        match self.cells.len() {
+            1 => report.lead(heading, clients),
+            _ => report.push(heading, clients),
+        }
+        report.push("Checks", checks(self));
+        let percentiles = Block::Text(format!(
+            "Percentiles are values that occurred. \"never\" means not within the trial, for puts within {}; \
+             it ranks above all times.",
+            time(self.recovery_max_ns)
+        ));
+        let Some(cell) = opening::only_cell(self) else {
+            let blocks = [vec![percentiles], grid(self)].concat();
+            return report.push("Heartbeat interval and election timeout", blocks);
+        };
+        report.push(
+            "Failover",
+            [vec![percentiles], times_by_fault(cell)].concat(),
+        );
+        report.push(
+            "Puts through the followers of a killed leader",
+            follower_puts(cell),
+        );
+        let trials = Table::of(&cell.trials)
+            .name("trial", |trial| trial.number.to_string())
+            .name("fault", fault_of)
+            .name("victim", |trial| {
+                format!("member {}, {}", trial.member_name(), trial.role())
+            })
+            .name("terms", |trial| {
+                format!("{} -> {}", trial.term_before, trial.term_after)
+            })
+            .time("first put", first_put_ns)
+            .time("first read", |trial| trial.first_read_ns)
+            .time("all others", |trial| trial.all_endpoints_ns)
+            .time("longest gap", |trial| trial.longest_gap_ns)
+            .count("puts", |trial| trial.acknowledged)
+            .count("unanswered", |trial| trial.unanswered)
+            .count("lost", |trial| trial.lost)
+            .count("stale", |trial| trial.stale);
+        report.push("Trials", vec![trials.block()]);
+    }
+
+    /// Formats one row for each trial.
+    fn csv(&self) -> String {
+        let columns = "heartbeat_ms,election_ms,trial,fault,member,led,term_before,term_after,first_put_ns,first_read_ns,\
+                       all_endpoints_ns,longest_gap_ns,heal_ns,acknowledged,unanswered,took_effect,reads,lost,stale,change";
+        let rows = self.cells.iter().flat_map(|cell| {
+            cell.trials.iter().map(|trial| {
+                let mut row = json!(trial);
+                row["trial"] = json!(trial.number);
+                row["heartbeat_ms"] = json!(cell.settings.map(|both| both.heartbeat_ms));
+                row["election_ms"] = json!(cell.settings.map(|both| both.election_ms));
+                row
+            })
+        });
+        csv::of_objects(columns, rows)
+    }
+
+    fn failures(&self) -> Vec<String> {
+        let violations = sum(self.trials().flat_map(|trial| [trial.lost, trial.stale]));
+        let history = sum(self.cells.iter().map(Cell::violations)) - violations;
+        let count = |fails: fn(&&Trial) -> bool| self.trials().filter(fails).count();
+        let stuck = count(|trial| trial.first_put_ns.is_none());
+        let half = count(|trial| !trial.recovered()) - stuck;
+        let failed = || self.cells.iter().filter_map(|cell| cell.failed.as_ref());
+        let cells = self.cells.len();
+        let is_untimed = |cell: &Cell| !cell.trials.is_empty() && cell.timed().next().is_none();
+        let reasons = [
+            self.cells
+                .iter()
+                .any(is_untimed)
+                .then(|| "no fault caused an election; raise --after".to_owned()),
+            (violations > 0).then(|| format!("{violations} lost or stale results")),
+            (history > 0).then(|| format!("{history} violations in the recorded history")),
+            (stuck > 0).then(|| format!("{stuck} trials without an acknowledged put in time")),
+            (half > 0)
+                .then(|| format!("{half} trials in which not every other endpoint served in time")),
+            failed().next().map(|first| {
+                let count = failed().count();
+                format!("{count} of {cells} cells failed, the first one: {first}")
+            }),
+        ];
+        let gaps = self.cells.iter().flat_map(Cell::gaps);
+        let gaps = gaps.map(|gap| format!("the recorded history is incomplete: {gap}"));
+        reasons.into_iter().flatten().chain(gaps).collect()
+    }
 }
 
 /// Formats the line of progress after a trial.
@@ -131,7 +182,7 @@ fn fault_of(trial: &Trial) -> String {
 }
 
 /// Returns the first violations as warnings.
-pub(super) fn violations(found: &Failovers) -> Vec<Block> {
+fn violations(found: &Failovers) -> Vec<Block> {
     let history = found.cells.iter().find_map(|cell| cell.history.as_ref());
     let of_trials = found.trials().flat_map(|trial| &trial.examples);
     let examples = of_trials
@@ -537,7 +588,7 @@ pub(super) mod tests {
             assert!(text.contains(expected), "{expected} is not in\n{text}");
         }
         assert!(shown.to_html().contains("put 7 is &lt;lost"));
-        let table = csv(&outcome.found);
+        let table = outcome.found.csv();
         let columns: Vec<usize> = table.lines().map(|line| line.split(',').count()).collect();
         assert_eq!(columns, [20, 20, 20]);
     }

@@ -64,7 +64,7 @@ impl Watched {
     /// Adds the costs of the measured part to a result, which is partial if a server has exited.
     /// `local_members` is the CPU time of the members on this machine, if it is known.
     pub(crate) fn finish(self, result: &mut RunResult, local_members: Option<Duration>) {
-        result.generator = self.generator.used();
+        result.generator = self.generator.last.since(self.generator.begin);
         for server in self.servers {
             if server.gone {
                 result.end_early(format!(
@@ -74,7 +74,7 @@ impl Watched {
             }
             result.servers.push(ServerCost {
                 pid: server.pid,
-                cpu: server.used(),
+                cpu: server.last.since(server.begin),
                 rss_bytes: server.rss_bytes,
                 name: server.name,
             });
@@ -122,10 +122,6 @@ impl Process {
             Err(_) => self.gone = true,
         }
         self.rss_bytes = self.rss_bytes.max(rss_bytes(self.pid));
-    }
-
-    fn used(&self) -> CpuCost {
-        self.last.since(self.begin)
     }
 }
 

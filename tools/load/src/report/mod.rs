@@ -120,7 +120,7 @@ impl Report {
     /// Takes these sections out of the summary in turn, until it fits the screen without cut tables.
     pub(crate) fn make_room(&mut self, headings: &[&str]) {
         for heading in headings {
-            if !screen::fits(self)
+            if !screen::fits(self, screen::LINES_MAX)
                 && let Some(section) = self
                     .sections
                     .iter_mut()

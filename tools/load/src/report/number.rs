@@ -56,10 +56,7 @@ impl Unit {
     /// Formats the round values of an axis: `0.5`, not `0.500`.
     pub fn format_round(self, value: f64) -> String {
         let text = self.format(value);
-        let (number, unit) = match text.find([' ', '/']) {
-            Some(at) => text.split_at(at),
-            None => (text.as_str(), ""),
-        };
+        let (number, unit) = text.split_at(text.find([' ', '/']).unwrap_or(text.len()));
         if !number.contains('.') {
             return text;
         }

@@ -79,6 +79,11 @@ impl Comparison {
         }
     }
 
+    /// Returns this comparison, and that of each operation.
+    pub(super) fn with_operations(&self) -> impl Iterator<Item = &Comparison> {
+        [self].into_iter().chain(&self.operations)
+    }
+
     /// Puts the operation, if any, in front of `name`.
     pub(super) fn qualified(&self, name: &str) -> String {
         match &self.operation {
@@ -238,20 +243,18 @@ pub fn compare(runs: &[RunResult]) -> Vec<Comparison> {
 /// Returns the figures of all points, for a result file.
 pub fn figures(runs: &[RunResult]) -> Vec<Figure> {
     let mut figures = Vec::new();
-    for point in &compare(runs) {
-        for each in [point].into_iter().chain(&point.operations) {
-            figures.extend(each.rows.iter().map(|(figure, ..)| Figure {
-                name: each.qualified(&figure.name),
-                ..figure.clone()
-            }));
-        }
+    for each in compare(runs).iter().flat_map(Comparison::with_operations) {
+        figures.extend(each.rows.iter().map(|(figure, ..)| Figure {
+            name: each.qualified(&figure.name),
+            ..figure.clone()
+        }));
     }
     figures
 }
 
 pub(super) fn blocks(comparison: &Comparison) -> Vec<Block> {
     let Comparison { ours, theirs, .. } = comparison;
-    let all = [comparison].into_iter().chain(&comparison.operations);
+    let all = comparison.with_operations();
     let rows = Vec::from_iter(all.flat_map(|each| each.shown_rows().map(move |row| (each, row))));
     let mut blocks = Vec::new();
     if comparison.pairs_left_out > 0 {

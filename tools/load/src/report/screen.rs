@@ -6,7 +6,7 @@
 use super::{Block, Report, Section, block_text, line};
 
 /// Size of the screen. Three of its 30 lines are left for the caller's hint and the prompt.
-const LINES_MAX: usize = 27;
+pub(super) const LINES_MAX: usize = 27;
 const COLUMNS_MAX: usize = 120;
 /// Limit of warnings. The first ones tell the cause, and must leave room for the figures.
 const WARNINGS_MAX: usize = 4;
@@ -14,18 +14,12 @@ const WARNINGS_MAX: usize = 4;
 const UNITS: [&str; 5] = ["ns", "us", "ms", "s", "%"];
 
 pub(super) fn summary(report: &Report) -> String {
-    let mut rows_max = LINES_MAX;
-    loop {
-        let text = with_rows(report, rows_max);
-        if text.lines().count() <= LINES_MAX || rows_max == 1 {
-            return text;
-        }
-        rows_max -= 1;
-    }
+    let rows_max = (1..=LINES_MAX).rfind(|rows_max| fits(report, *rows_max));
+    with_rows(report, rows_max.unwrap_or(1))
 }
 
-pub(super) fn fits(report: &Report) -> bool {
-    with_rows(report, LINES_MAX).lines().count() <= LINES_MAX
+pub(super) fn fits(report: &Report, rows_max: usize) -> bool {
+    with_rows(report, rows_max).lines().count() <= LINES_MAX
 }
 
 /// Renders the leading sections with at most `rows_max` rows in each table.

@@ -27,10 +27,7 @@ pub struct Compactions {
 impl Compactions {
     /// Compacts up to the `wanted` revision, unless that is done already.
     fn advance(&mut self, endpoint: &Endpoint, access: &Access, wanted: Result<i64, CallError>) {
-        if wanted
-            .as_ref()
-            .is_ok_and(|revision| *revision <= self.revision)
-        {
+        if matches!(wanted, Ok(revision) if revision <= self.revision) {
             return;
         }
         match wanted

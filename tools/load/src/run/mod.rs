@@ -418,15 +418,11 @@ fn destinations(spec: &RunSpec, found: &Survey) -> Result<Vec<Destination>, RunE
     let timeout = spec
         .send_timeout
         .then(|| format!("{}m", spec.timeout.as_millis().max(1)));
-    let mut loaded = 0..found.up.len();
-    if spec.leader_only {
-        let leader = found
-            .up
-            .iter()
-            .position(Reached::leads)
-            .ok_or(RunError::NoLeader)?;
-        loaded = leader..leader + 1;
-    }
+    let loaded = match (spec.leader_only, found.up.iter().position(Reached::leads)) {
+        (false, _) => 0..found.up.len(),
+        (true, Some(leader)) => leader..leader + 1,
+        (true, None) => return Err(RunError::NoLeader),
+    };
     let destination = |member: usize| {
         let endpoint = &found.up[member].endpoint;
         Destination {

@@ -16,13 +16,14 @@ use super::{Survey, whole_ns};
 use crate::measure::{Coincidence, Evidence, Server};
 use crate::report::number::time;
 use crate::result::{INTERVALS_MAX, Reading, Role, RunResult};
-use crate::wire::{MemberFacts, Metrics};
+use crate::wire::{Metrics, metrics};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Shortest time with means. The last reading may be shorter, and servers count CPU time in steps of 10 ms.
 const MEAN_SECONDS_MIN: f64 = 0.2;
 /// Highest latency that a sync could explain, as a multiple of the bucket that the sync has exceeded.
 const SYNC_FACTOR: u64 = 4;
+const SYNC_BUCKETS: &str = "etcd_disk_wal_fsync_duration_seconds_bucket";
 
 /// Calls `load`, and adds the readings of that time to the members of its result and to its evidence.
 pub(super) fn during(
@@ -155,11 +156,11 @@ fn observe(
                 match &previous {
                     Some(previous) => observed.compare(&member.name, begin_ns, previous, &current),
                     None => {
-                        observed.settings = current.1.settings();
-                        observed.defaults = current.1.defaults();
+                        observed.settings = metrics::settings(&current.1);
+                        observed.defaults = metrics::defaults(&current.1);
                     }
                 }
-                if let Some(("kontiki", _)) = current.1.program() {
+                if let Some(("kontiki", _)) = metrics::program(&current.1) {
                     observed.recordings.update(plan, member, has_ended);
                 }
                 previous = Some(current);
@@ -200,10 +201,7 @@ impl Observed {
         if !is_same_process(&before.1, &after.1) {
             self.has_restarted = true;
             add(format!("a restart of {name}"), u64::MAX);
-        } else if let Some(seconds) = after
-            .1
-            .exceeded_since(&before.1, "etcd_disk_wal_fsync_duration_seconds_bucket")
-        {
+        } else if let Some(seconds) = metrics::exceeded_since(&after.1, &before.1, SYNC_BUCKETS) {
             let sync_ns = (seconds * 1e9) as u64;
             add(
                 format!("a sync of over {} at {name}", time(sync_ns)),

@@ -15,7 +15,7 @@ use kontiki_harness::messages::StatusResponse;
 
 use super::{Reached, RunError, RunSpec, Survey};
 use crate::report::Unit;
-use crate::wire::{Access, MemberFacts as _, Method, Metrics};
+use crate::wire::{Access, Method, Metrics, metrics};
 use crate::workload::{Kind, WorkloadSpec};
 
 /// Begin of the reason why a load has ended for the quota.
@@ -127,7 +127,7 @@ impl Space {
             Some(series.find(|it| label(it.0, "shard") == shard)?.1)
         };
         Some(Space {
-            program: page.program()?.0,
+            program: metrics::program(page)?.0,
             quota_bytes: value("etcd_server_quota_backend_bytes")?,
             size_bytes: value("etcd_mvcc_db_total_size_in_bytes")?,
             key_count: value("etcd_debugging_mvcc_keys_total"),

@@ -185,8 +185,7 @@ fn step_figures(operations: &[OpResult]) -> (u64, OpResult) {
         |done: &&OpResult| done.latency.count() < 100 && Kind::name_in(&done.name) != done.name;
     let (rare, frequent): (Vec<_>, Vec<_>) = operations.iter().partition(is_rare);
     let mut pooled = OpResult::new("rare operation");
-    rare.iter()
-        .for_each(|done| pooled.latency.add(&done.latency));
+    pooled.latency = rare.iter().map(|done| &done.latency).sum();
     let slowest =
         (frequent.into_iter().chain([&pooled])).max_by_key(|done| done.latency.quantile_ns(0.99));
     (

@@ -10,7 +10,7 @@ use kontiki_harness::messages::{Member, MemberListResponse, StatusResponse};
 
 use crate::report::number::counted;
 use crate::result::{Role, RunResult, Target};
-use crate::wire::{Access, CallError, Endpoint, MemberFacts, Method, Metrics, address};
+use crate::wire::{Access, CallError, Endpoint, Method, address, metrics};
 
 use super::{RunError, RunSpec};
 
@@ -222,8 +222,8 @@ impl Survey {
         if self.relay().is_some() {
             return;
         }
-        let metrics = access.metrics(&self.up[0].endpoint);
-        if let Some((program, build)) = metrics.as_ref().and_then(Metrics::build) {
+        let page = access.metrics(&self.up[0].endpoint);
+        if let Some((program, build)) = page.as_ref().and_then(metrics::build) {
             (self.target.program, self.target.version) = (program.to_owned(), build);
         }
     }

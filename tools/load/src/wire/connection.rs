@@ -1,7 +1,8 @@
 //! gRPC connection of a client, without its socket.
 //!
 //! [`kontiki_http2`] speaks the protocol. This module adds messages and statuses, and keeps what a window has no room for.
-//! Reports [`Event`]s in the order of arrival. After a [`Fault`] only [`Connection::fail`] may be called.
+//! Reports [`Event`]s in the order of arrival. After an error of [`Connection::receive`], only
+//! [`Connection::fail`] may be called.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -88,9 +89,6 @@ pub enum Event<'a> {
     Message(u64, &'a [u8]),
     Ended(u64, End),
 }
-
-/// Fatal error of the connection, in words.
-pub type Fault = String;
 
 /// State of a call with more than one message, or with an incomplete one. Most calls never need it.
 #[derive(Debug, Default)]
@@ -252,9 +250,13 @@ impl Connection {
         }
     }
 
-    /// Handles received bytes. A fault means that the server broke the protocol, or that only watches are left on a
+    /// Handles received bytes. An error means that the server broke the protocol, or that only watches are left on a
     /// connection that starts no further calls: they need a new connection.
-    pub fn receive(&mut self, bytes: &[u8], sink: &mut impl FnMut(Event<'_>)) -> Result<(), Fault> {
+    pub fn receive(
+        &mut self,
+        bytes: &[u8],
+        sink: &mut impl FnMut(Event<'_>),
+    ) -> Result<(), String> {
         if self.partial.is_empty() {
             let left = self.events(bytes, sink)?;
             self.partial.extend_from_slice(left);
@@ -276,7 +278,7 @@ impl Connection {
 
     /// Ends a connection that starts no further calls. Closes the sending side of renewals, so that they end with their
     /// last response. Watches stay open until no other call is left.
-    fn retire(&mut self) -> Result<(), Fault> {
+    fn retire(&mut self) -> Result<(), String> {
         let Some(farewell) = self.http2.farewell() else {
             return Ok(());
         };
@@ -306,7 +308,7 @@ impl Connection {
         &mut self,
         mut bytes: &'a [u8],
         sink: &mut impl FnMut(Event<'_>),
-    ) -> Result<&'a [u8], Fault> {
+    ) -> Result<&'a [u8], String> {
         while let Some(event) = self.http2.poll(&mut bytes, NOW).map_err(broke)? {
             let (id, token, ended) = match event {
                 Http2Event::Data {
@@ -395,6 +397,6 @@ impl Connection {
     }
 }
 
-fn broke(closed: Closed) -> Fault {
+fn broke(closed: Closed) -> String {
     format!("HTTP/2 protocol error by the server: {closed}")
 }

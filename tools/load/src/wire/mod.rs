@@ -8,16 +8,15 @@
 
 mod access;
 mod connection;
-mod metrics;
+pub(crate) mod metrics;
 mod response;
 mod socket;
 
 pub use access::{Access, CallError};
 pub(crate) use access::{address, rejects_token};
-pub use connection::{CallOptions, Connection, Event, Fault, Method};
+pub use connection::{CallOptions, Connection, Event, Method};
 pub use kontiki_client::Url as Endpoint;
 pub(crate) use kontiki_client::metrics::Metrics;
-pub(crate) use metrics::MemberFacts;
 pub use response::End;
 pub use socket::{Received, Sent, Socket};
 

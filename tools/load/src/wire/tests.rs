@@ -43,7 +43,7 @@ fn ready(settings: &[u8]) -> Connection {
     connection
 }
 
-fn received(connection: &mut Connection, bytes: &[u8]) -> (Vec<String>, Result<(), Fault>) {
+fn received(connection: &mut Connection, bytes: &[u8]) -> (Vec<String>, Result<(), String>) {
     let mut seen = Vec::new();
     let result = connection.receive(bytes, &mut |event| seen.push(format!("{event:?}")));
     (seen, result)

@@ -1,7 +1,6 @@
 //! Choice of keys, and their bytes.
 
 use core::fmt::NumBuffer;
-use std::f64::consts::E;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -192,7 +191,7 @@ impl Zipf {
     fn integral(&self, x: f64) -> f64 {
         let power = 1.0 - self.exponent;
         if power.abs() < 1e-9 {
-            x.log(E)
+            x.ln()
         } else {
             (x.powf(power) - 1.0) / power
         }

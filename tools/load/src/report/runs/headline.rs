@@ -54,11 +54,7 @@ pub(super) fn table(comparisons: &[Comparison]) -> Vec<Block> {
     let Some(Comparison { ours, theirs, .. }) = comparisons.first() else {
         return Vec::new();
     };
-    let rows = Vec::from_iter(
-        comparisons
-            .iter()
-            .flat_map(|each| [each].into_iter().chain(&each.operations)),
-    );
+    let rows = Vec::from_iter(comparisons.iter().flat_map(Comparison::with_operations));
     let mut table = Table::of(&rows).name("load", |each| match &each.operation {
         Some(operation) => format!("- {operation}"),
         None => each.point.clone(),
