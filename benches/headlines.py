@@ -18,6 +18,8 @@ SIDES = ("kontiki", "etcd")
 # Pixels.
 WIDTH, MARGIN, BAR_LEFT, BAR_WIDTH, LINE_HEIGHT = 760, 20, 240, 420, 14
 COLOURS = ("#0969da", "#afb8c1")
+# Ratios that the sentence writes as words.
+FRACTIONS = {"0.5": "half", "0.2": "a fifth of", "0.1": "a tenth of"}
 
 
 @dataclass(frozen=True)
@@ -33,6 +35,9 @@ class Figure:
 
     def ratio(self, digits: int = 1) -> str:
         return rounded(self.values[0] / self.values[1], digits)
+
+    def fraction(self) -> str:
+        return FRACTIONS.get(self.ratio(), f"{self.ratio()} times")
 
 
 def rounded(value: float, digits: int = 2) -> str:
@@ -98,7 +103,7 @@ def read_rows() -> dict[str, list[Figure]]:
             Figure("behind Kontiki's gateway", pause_seconds("gateway"), "s"),
         ],
         "two million keys of 256 B, one member": [
-            Figure("restart", large_state(r": start +([\d.]+) s"), "s"),
+            Figure("restart after a checkpoint", large_state(r": start +([\d.]+) s"), "s"),
             Figure("memory", large_state(r"keys of 256 B: (\d+) MiB"), "MiB"),
         ],
     }
@@ -109,8 +114,8 @@ def sentence(etcd: str, rows: dict[str, list[Figure]]) -> str:
     # One digit could overstate a small ratio by a third.
     lowest = busy.ratio(digits=2)
     return (
-        f"{SENTENCE_START}{etcd}, it has about {p50.ratio()} of the everyday latency, {lowest} to {highest.ratio()} times "
-        f"the rate of puts, and with\nits adaptive timeout {silent.ratio()} of the failover time.\n"
+        f"{SENTENCE_START}{etcd}, it has about {p50.fraction()} the median latency, {lowest} to {highest.ratio()} times "
+        f"the rate of puts, and with\nits adaptive timeout {silent.fraction()} the failover time.\n"
     )
 
 
