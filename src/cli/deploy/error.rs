@@ -151,7 +151,7 @@ pub(crate) enum Error {
     )]
     MigrateFrom,
     #[error(
-        "{0} rejects writes: {1}\n`kontiki ctl explain` shows the remedy. After you raise a quota, run `kontiki ctl alarm disarm`"
+        "{0} rejects writes: {1}\n`kontiki explain` shows the remedy. After you raise a quota, run `kontiki ctl alarm disarm`"
     )]
     Writes(String, String),
     #[error(

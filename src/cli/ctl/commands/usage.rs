@@ -94,7 +94,7 @@ impl Usage {
             return Ok(());
         }
         let gap = format!(
-            "the busy lists lack the clients of {}: see `kontiki ctl explain --cluster`",
+            "the busy lists lack the clients of {}: see `kontiki explain --cluster`",
             missing.join(", ")
         );
         if self.cluster {
