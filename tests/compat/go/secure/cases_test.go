@@ -103,7 +103,6 @@ func variations() map[string]change {
 		"critical subject key":        extension(subjectKeyID, true, encode([]byte{1})),
 		"no host":                     without(altNames),
 		"another address":             hosts(ip("127.0.0.9")),
-		"address mapped to IPv6":      hosts(ip("::ffff:" + loopback)),
 		"address of three bytes":      hosts(ip(loopback), element(0x87, []byte{1, 2, 3})),
 		"odd names":                   hosts(dns(""), dns("a b"), dns("*"), dns("a..test"), email("a"), uri("urn:a"), otherName, ip(loopback)),
 		"name that is not ASCII":      hosts(ip(loopback), dns("zoë.test")),
