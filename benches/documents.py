@@ -106,10 +106,11 @@ def measure_writes(programs: Path, etcd: Path, pairs: int) -> None:
     print("side,pair,writes_per_second,cpu_us_per_write,written_bytes_per_write")
     for pair in range(pairs):
         for side, program in (("kontiki", programs / "kontiki"), ("etcd", etcd)):
-            with cluster(program, 3, []) as members:
+            with cluster(program, 3, [f"--quota-backend-bytes={BUDGET_BYTES}"]) as members:
                 run_load(programs, members, ["kubernetes", "--duration=1s"])
                 before = totals(members)
-                run_load(programs, members, ["kubernetes", f"--duration={ROUND_SECONDS}s", "--compact-every=5s"])
+                # At saturation, etcd's watchers can fall more than 5 s behind, and a compaction would then cancel them.
+                run_load(programs, members, ["kubernetes", f"--duration={ROUND_SECONDS}s", "--compact-every=10s"])
                 writes, cpu_us, written, seconds = (end - start for start, end in zip(before, totals(members), strict=True))
                 print(f"{side},{pair},{writes / seconds:.0f},{cpu_us / writes:.0f},{written / writes:.0f}", flush=True)
 
