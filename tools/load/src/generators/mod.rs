@@ -32,6 +32,8 @@ const START_DELAY_MAX: Duration = Duration::from_millis(500);
 const LATE_SHARE_MAX: f64 = 0.1;
 /// Share of its threads' time from which a generator is saturated: they ran, or waited for a CPU.
 const BUSY_SHARE_MAX: f64 = 0.9;
+/// The kernel reports user and system time in ticks of 10 ms each, which can exceed a short run.
+const CPU_TIME_ERROR: Duration = Duration::from_millis(20);
 
 /// Running generators. Dropping this ends them.
 #[derive(Debug)]
@@ -177,8 +179,8 @@ fn follow(sessions: &mut [Session], spec: &RunSpec, stop: &AtomicBool) -> Vec<Pr
 /// Returns the reason why a generator has not made the load of its share, `spec`, as planned.
 fn fault_of(run: &RunResult, spec: &RunSpec, start_delay: Duration) -> Option<GeneratorFault> {
     let host = run.host.unwrap_or_default();
-    let running = run.generator.total().div_duration_f64(run.duration)
-        / spec.threads.min(spec.connections) as f64;
+    let cpu = run.generator.total().saturating_sub(CPU_TIME_ERROR);
+    let running = cpu.div_duration_f64(run.duration) / spec.threads.min(spec.connections) as f64;
     let busy = running + run.share_of(host.cpu_waits.total_ns);
     let late_max = START_DELAY_MAX.max(run.duration.mul_f64(LATE_SHARE_MAX));
     if start_delay > late_max {
@@ -231,6 +233,7 @@ mod tests {
         check(1, false, [900, 900, 8_900], None);
         check(1, false, [1_100, 0, 0], Some("was late"));
         check(1, false, [0, 1_100, 0], Some("was late"));
+        check(1, false, [0, 0, 9_010], None);
         check(1, false, [0, 0, 9_100], Some("was saturated"));
         check(2, false, [0, 0, 9_100], None);
         check(1, true, [0, 0, 9_900], None);
