@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener};
 use std::ops::RangeInclusive;
-use std::os::unix::process::ExitStatusExt;
+use std::os::unix::process::{CommandExt as _, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStderr, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -121,6 +121,10 @@ impl ServerOptions {
         }
         words.push(self.program.clone().into());
         let mut command = Command::new(&words[0]);
+        if self.ends_with_starter {
+            // Ctrl-C then reaches only the starter, which would otherwise wait for a dead server.
+            command.process_group(0);
+        }
         command
             .args(&words[1..])
             .args(["--name", &self.name, "--logger", "zap"])

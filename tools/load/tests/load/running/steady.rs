@@ -1,9 +1,11 @@
 //! `compare --steady`, which starts its own members.
 
-use std::process::Command;
+use std::os::unix::process::CommandExt as _;
+use std::process::{Command, Stdio};
 
 use kontiki_harness::server::{etcd_program, kontiki_program};
 use kontiki_load::result::ResultFile;
+use rustix::process::{Pid, Signal, kill_process_group};
 
 use super::{contains, exits};
 
@@ -96,4 +98,31 @@ fn invalid_flags() {
         assert!(!output.status.success(), "{line}");
         contains(&String::from_utf8_lossy(&output.stderr), expected);
     }
+}
+
+/// Goal: Ctrl-C in a terminal does not reach the members, so that the tool ends its run and removes them.
+#[test]
+fn ctrl_c_spares_the_members() {
+    let home = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    let mut command = command("--steady saturated --keys 20");
+    command.arg("--data-dir").arg(home.path()).process_group(0);
+    let mut load = command.stdout(Stdio::null()).spawn().expect("it starts");
+    let pid = Pid::from_child(&load);
+    let member = loop {
+        assert_eq!(load.try_wait().expect("a child"), None);
+        let all = procfs::process::all_processes().expect("processes");
+        let mut members = all.flatten().filter(|process| {
+            let words = process.cmdline().unwrap_or_default();
+            words.iter().any(|word| word == "--initial-cluster")
+        });
+        let own = |stat: &procfs::process::Stat| stat.ppid == pid.as_raw_pid();
+        match members.find_map(|process| process.stat().ok().filter(own)) {
+            Some(member) => break member,
+            None => std::thread::yield_now(),
+        }
+    };
+    kill_process_group(pid, Signal::INT).expect("it runs");
+    assert!(!load.wait().expect("it ends").success());
+    assert_ne!(member.pgrp, pid.as_raw_pid());
+    assert_eq!(home.path().read_dir().expect("a directory").count(), 0);
 }
