@@ -12,7 +12,8 @@ use crate::report::pairs::distinct;
 use crate::result::{COMPARISON_FAILED, OpResult, RunResult};
 use crate::workload::Kind;
 
-const NO_AFTER_LOSS: &str = "that figure needs a benchmark with a floor, of three members or more";
+const NO_AFTER_LOSS: &str =
+    "that figure needs the benchmark of an inventory with three members or more";
 
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Results")]
