@@ -62,6 +62,7 @@ pub(super) struct Inventory {
     #[serde(default)]
     pub(super) preflight_fix: bool,
     /// File on this machine. The setting of the same name is a file on the host.
+    #[serde(default, deserialize_with = "with_value")]
     pub(super) root_password_file: Option<PathBuf>,
     pub(super) backup: Option<Backup>,
     #[serde(rename = "continuous-backup")]
@@ -379,7 +380,7 @@ impl Host {
     }
 }
 
-/// Rejects an optional key without a value. Its default could not be corrected after the first start.
+/// Rejects an optional key without a value. Its default would be unsafe, or could not be corrected after the first start.
 fn with_value<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(
     input: D,
 ) -> Result<Option<T>, D::Error> {

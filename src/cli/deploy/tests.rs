@@ -364,6 +364,7 @@ fn mistakes_are_named() {
         ("client-port: 2380", "must differ"),
         ("peer-port: 443", "from 1024 on"),
         ("log-disk:\n", "the value is missing"),
+        ("root-password-file:\n", "the value is missing"),
         ("log-disk: log", "absolute path"),
         ("log-disk: /dev/sdb", "mount point"),
         ("log-disk: /var/lib", "outside /var/lib/kontiki"),
