@@ -16,10 +16,14 @@ import (
 	"kontiki/tests/member"
 )
 
-// slowSync is a library that adds 20 ms to each sync.
-const slowSync = `#include <sys/syscall.h>
-#include <unistd.h>
-int fdatasync(int file) { usleep(20000); return syscall(SYS_fdatasync, file); }`
+// setSyncTime restarts a member with a library that replaces each sync by a pause, so that no verdict depends on the real disk.
+func (h *host) setSyncTime(t *testing.T, pause time.Duration) {
+	source := fmt.Sprintf("#include <unistd.h>\nint fdatasync(int) { return usleep(%d); }", pause.Microseconds())
+	library := fmt.Sprintf("/sync-%d.so", pause.Microseconds())
+	run(t, "sh", "-ec", `echo "$0" | gcc -std=gnu23 -shared -fPIC -x c -o "$1" -; chmod 755 "$1"`, source, h.root+library)
+	h.run("mkdir -p /run/systemd/system/kontiki.service.d; printf '[Service]\\nEnvironment=LD_PRELOAD=" + library + "\\n' " +
+		">/run/systemd/system/kontiki.service.d/sync.conf; systemctl daemon-reload; systemctl restart kontiki")
+}
 
 // impair puts a faulty cable between a host and all others, until the end of the test.
 func (h *host) impair(t *testing.T, impairment member.Impairment) {
@@ -59,6 +63,10 @@ func TestVerdicts(t *testing.T) {
 	const rack = "the loss of rack r1 (m0, m1) would stop the cluster"
 	contains(t, s.once(), rack)
 	contains(t, member.Must(s.try("--status")), rack)
+	for _, h := range members {
+		h.setSyncTime(t, 200*time.Microsecond)
+		member.Must(s.connect(h).Get(t.Context(), "k"))
+	}
 
 	// cli runs a program with root's certificate at the members, and returns its words.
 	cli := func(t *testing.T, at []*host, program string, arguments ...string) string {
@@ -102,6 +110,7 @@ func TestVerdicts(t *testing.T) {
 	}
 
 	t.Run("equal hosts", func(t *testing.T) {
+		advice := map[string]bool{}
 		for range 5 {
 			report := measure(t, "--p99-max=1s", "--rate-max=100", "--out", "equal")
 			contains(t, report, "After the worst loss", rack)
@@ -111,6 +120,10 @@ func TestVerdicts(t *testing.T) {
 			if strings.Contains(report, "differs from") || strings.Contains(report, "Improve first: the network") {
 				t.Error("the report blames equal hosts")
 			}
+			advice[regexp.MustCompile(`Improve first: [^.]*`).FindString(report)] = true
+		}
+		if len(advice) > 1 {
+			t.Errorf("the advice differs between runs: %v", advice)
 		}
 	})
 	t.Run("one pause", func(t *testing.T) {
@@ -179,9 +192,7 @@ func TestVerdicts(t *testing.T) {
 		}
 	})
 	t.Run("slow spare disk", func(t *testing.T) {
-		run(t, "sh", "-ec", `echo "$0" | gcc -shared -fPIC -x c -o "$1" -; chmod 755 "$1"`, slowSync, members[2].root+"/slow.so")
-		members[2].run("mkdir /run/systemd/system/kontiki.service.d; printf '[Service]\\nEnvironment=LD_PRELOAD=/slow.so\\n' " +
-			">/run/systemd/system/kontiki.service.d/slow.conf; systemctl daemon-reload; systemctl restart kontiki")
+		members[2].setSyncTime(t, 20*time.Millisecond)
 		member.Must(s.connect(members[2]).Get(t.Context(), "k"))
 		lead(t, members[0])
 		report := measure(t, "--p99-max=1s", "--rate-max=100", "--baseline", "equal", "--require", "after-loss<15ms")
