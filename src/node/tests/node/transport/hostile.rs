@@ -210,11 +210,10 @@ async fn beside<T: Send + 'static>(talk: impl FnOnce() -> T + Send + 'static) ->
 
 /// Whether the other side closes the connection, without a word.
 fn is_closed(socket: &mut TcpStream) -> bool {
-    let end = socket.read(&mut [0]);
-    end.map_or_else(
-        |error| error.kind() == ErrorKind::ConnectionReset,
-        |count| count == 0,
-    )
+    // Unlike `read`, this repeats an interrupted call. The kernel does not, because the socket has a timeout.
+    let end = socket.read_exact(&mut [0]).map_err(|error| error.kind());
+    let ends = [ErrorKind::UnexpectedEof, ErrorKind::ConnectionReset];
+    end.is_err_and(|kind| ends.contains(&kind))
 }
 
 /// Waits for a message of this member. Connections that end meanwhile are no matter.
