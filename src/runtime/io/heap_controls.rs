@@ -5,7 +5,7 @@ use std::ffi::CStr;
 use tikv_jemalloc_ctl::{Name, raw, thread};
 
 /// # Safety
-/// `name` is a control whose value is a `T`, and which any thread may read and write with any value.
+/// The control must have the type `T`. Reads and writes of any value must be safe on every thread.
 const unsafe fn control<T>(name: &'static CStr) -> Name<'static, T> {
     // SAFETY: the caller's promise.
     match unsafe { Name::from_c_str(name) } {

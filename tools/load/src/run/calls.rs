@@ -78,7 +78,7 @@ struct Call {
 /// Operation that has ended, as the counters need it.
 struct Attempt {
     operation: PrefixKind,
-    /// Its connection and the time of its sending; `None` if it was never sent.
+    /// Connection and time at which the call was sent; `None` for an unsent call.
     sent: Option<(usize, u64)>,
     /// From its planned start to its end.
     waited_ns: Range<u64>,
