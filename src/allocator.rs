@@ -8,6 +8,7 @@
 use std::ffi::{c_uint, c_void};
 use std::sync::LazyLock;
 
+use kontiki_runtime::io::heap;
 use rustix::mm::{Advice, madvise};
 use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
 use tikv_jemalloc_ctl::{arenas, raw};
@@ -77,13 +78,7 @@ fn create_oversize_arena() {
     let threshold_bytes: usize = unsafe { raw::read(b"opt.oversize_threshold\0") }.unwrap_or(0);
     std::hint::black_box(Vec::<u8>::with_capacity(threshold_bytes));
     // jemalloc has no background thread yet, so it has set this arena to purge at each free. That would block a core.
-    let last = arenas::narenas::read().expect("a control of jemalloc") - 1;
-    let name = format!("arena.{last}.dirty_decay_ms\0");
-    // SAFETY: both controls are an `ssize_t`.
-    let _ = unsafe {
-        raw::read::<isize>(b"opt.dirty_decay_ms\0")
-            .and_then(|delay| raw::write(name.as_bytes(), delay))
-    };
+    heap::release_free_pages();
 }
 
 /// Maps memory that is writable at once. Under `vm.overcommit_memory=2`, jemalloc would map each part again at its first

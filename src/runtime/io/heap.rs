@@ -135,7 +135,7 @@ pub fn prefault() {
 }
 
 /// Returns the free pages of all arenas to the kernel. Otherwise they stay resident for seconds, and no other arena can use
-/// them. Blocks for as long as that takes.
+/// them. Afterwards, each arena has the default delay. Blocks for as long as that takes.
 pub fn release_free_pages() {
     let delay = DEFAULT_DECAY_MS.read();
     let (Ok(delay), Ok(arenas)) = (delay, tikv_jemalloc_ctl::arenas::narenas::read()) else {
