@@ -48,7 +48,7 @@ func TestSilentHosts(t *testing.T) {
 				for number := range *silentFaults {
 					time.Sleep(*silentRest)
 					victim, fault := members[number%len(members)], []string{"frozen", "unplugged"}[number%2]
-					leads := strings.Contains(victim.run("curl", "--silent", "http://127.0.0.1:2381/metrics"), "\netcd_server_is_leader 1")
+					leads := victim.metric("etcd_server_is_leader") == 1
 					pauses = append(pauses, longestPause(t, server, func(isOn bool) { victim.silence(fault, isOn) }))
 					t.Logf("%s %s, leader is %t: %v", fault, victim.name, leads, pauses[number])
 					victim.awaitMember()

@@ -65,6 +65,29 @@ func TestNewExternal(t *testing.T) {
 	l.run(t)
 }
 
+// TestPacked: the control plane has more objects than the members' memory budget holds without compression.
+func TestPacked(t *testing.T) {
+	const budget = 48 << 20
+	l := external(t, argument("memory-budget-bytes", fmt.Sprint(budget)))
+	l.signal, l.configMapCount, l.extraText = syscall.SIGKILL, 3_000, 19_000
+	l.run(t)
+	for _, h := range l.members {
+		plain, stored := h.metric("etcd_mvcc_db_total_size_in_use_in_bytes"), h.metric("kontiki_keyspace_stored_bytes")
+		t.Logf("%s stores %.0f bytes in %.0f", h.name, plain, stored)
+		if plain <= budget || stored >= budget {
+			t.Errorf("%s: the budget of %d bytes is not between these sizes", h.name, budget)
+		}
+	}
+}
+
+// metric returns a figure of the host's member.
+func (h *host) metric(name string) (value float64) {
+	h.t.Helper()
+	_, rest, _ := strings.Cut(h.run("curl", "--silent", "http://127.0.0.1:2381/metrics"), "\n"+name+" ")
+	member.Must(fmt.Sscan(rest, &value))
+	return value
+}
+
 // TestImport: a single member changes its image, and has every object as it was. It can go back, or grow and serve a load.
 func TestImport(t *testing.T) {
 	hosts := newHosts(t, 3)
@@ -275,7 +298,7 @@ func fill(t *testing.T, server *api) {
 	defineNotes(t, server)
 	member.Must(0, server.create(t.Context(), notes, object{name: "old", text: "from etcd"}.body()))
 	member.Must(0, deploy(t.Context(), server))
-	member.Must(0, createConfigMaps(t.Context(), server, 0, objectCount/2, new(atomic.Int64)))
+	member.Must(0, createConfigMaps(t.Context(), server, 0, objectCount/2, 0, new(atomic.Int64)))
 	awaitPods(t, server)
 }
 

@@ -2,11 +2,13 @@ package kubernetes
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
 	"math"
 	"net/http"
+	"os"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -38,6 +40,8 @@ type load struct {
 	cached, direct *api
 	signal         syscall.Signal
 	configMapCount int
+	// extraText is the number of characters by which each config map is longer than usual.
+	extraText int
 	// span makes the restarts last this long, one a minute, beside slower writers.
 	span time.Duration
 }
@@ -73,7 +77,9 @@ func (l load) run(t *testing.T) {
 	})
 	var created atomic.Int64
 	for creator := range creators {
-		group.Go(func() error { return createConfigMaps(work, l.cached, creator, l.configMapCount, &created) })
+		group.Go(func() error {
+			return createConfigMaps(work, l.cached, creator, l.configMapCount, l.extraText, &created)
+		})
 	}
 	group.Go(func() error { return deploy(work, l.cached) })
 
@@ -121,8 +127,8 @@ func (l load) run(t *testing.T) {
 		listings = append(listings, member.Must(list(ctx, server, notes, notesPerPage)))
 		found := member.Must(list(ctx, server, configMaps, 500)).objects
 		for number := range l.configMapCount {
-			if _, ok := found[fmt.Sprint("c", number)]; !ok {
-				t.Fatalf("config map %d is missing", number)
+			if text := found[fmt.Sprint("c", number)].text; text != document(number, l.extraText) {
+				t.Fatalf("config map %d is missing, or has another text: %q", number, text)
 			}
 		}
 	}
@@ -152,10 +158,20 @@ func defineNotes(t *testing.T, servers ...*api) {
 	}
 }
 
+// prose is real text, which compresses as documents do.
+var prose = []rune(string(member.Must(os.ReadFile("../../../CHANGELOG.md"))))
+
+// document returns the text of a config map.
+func document(number, extraText int) string {
+	length := 1000 + extraText
+	return string(prose[number*7%(len(prose)-length):][:length])
+}
+
 // createConfigMaps makes one creator's part of the config maps.
-func createConfigMaps(ctx context.Context, server *api, creator, count int, created *atomic.Int64) error {
+func createConfigMaps(ctx context.Context, server *api, creator, count, extraText int, created *atomic.Int64) error {
 	for number := creator; number < count; number += creators {
-		if err := server.create(ctx, configMaps, fmt.Sprintf(`{"metadata": {"name": "c%d"}, "data": {"text": "%01000d"}}`, number, number)); err != nil {
+		text := member.Must(json.Marshal(document(number, extraText)))
+		if err := server.create(ctx, configMaps, fmt.Sprintf(`{"metadata": {"name": "c%d"}, "data": {"text": %s}}`, number, text)); err != nil {
 			return err
 		}
 		created.Add(1)

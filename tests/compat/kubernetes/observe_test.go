@@ -19,22 +19,25 @@ const (
 		"schema": {"openAPIV3Schema": {"type": "object", "properties": {"text": {"type": "string"}}}}}]}}`
 )
 
-// item is an object as the API server sends it. Only notes have a text.
+// item is an object as the API server sends it. Only notes and config maps have a text.
 type item struct {
 	Metadata struct {
 		Name, UID       string
 		ResourceVersion int64 `json:",string"`
 	}
 	Text string
+	Data struct{ Text string }
 }
 
-// object is one version of a note.
+// object is one version of a note or a config map.
 type object struct {
 	name, text string
 	revision   int64
 }
 
-func (i *item) version() object { return object{i.Metadata.Name, i.Text, i.Metadata.ResourceVersion} }
+func (i *item) version() object {
+	return object{i.Metadata.Name, i.Text + i.Data.Text, i.Metadata.ResourceVersion}
+}
 
 // change is an event of a watch.
 type change struct {
