@@ -84,7 +84,7 @@ pub const MEMORY_MEASURE_IDLE: Duration = Duration::from_secs(1);
 /// must follow each other within this time.
 pub const SEAL_IDLE: Duration = Duration::from_millis(50);
 
-/// Bytes of the newest entries that a shard keeps in memory for followers that lag.
+/// Bytes of the newest entries that a shard keeps in memory for followers that lag. Fewer near the memory budget.
 pub const RECENT_ENTRIES_BYTES_MAX: usize = 16 * MIB as usize;
 /// Bytes of the newest entries that a shard always keeps, because a follower may lack them after an election.
 pub const RECENT_ENTRIES_BYTES_MIN: usize = 2 * MIB as usize;

@@ -220,6 +220,11 @@ impl Appender {
         self.staging.recent().between(first, last)
     }
 
+    /// Keeps fewer entries while the memory budget has only `free_bytes` left.
+    pub fn fit_recent(&mut self, free_bytes: u64) {
+        self.staging.fit_recent(free_bytes as usize);
+    }
+
     /// Frees kept entries up to `replicated`, down to an eighth of their limit.
     pub fn release_recent(&mut self, replicated: Index) {
         self.staging.release_recent(replicated);

@@ -18,12 +18,25 @@ pub(super) struct Recent {
     batches: VecDeque<Records>,
     size_bytes: usize,
     size_bytes_max: usize,
+    /// Part of the maximum that the memory budget has no room for.
+    withheld_bytes: usize,
 }
 
 impl Recent {
     pub(super) fn set_limit(&mut self, size_bytes_max: usize) {
-        self.size_bytes_max = size_bytes_max;
-        while self.size_bytes > self.size_bytes_max {
+        (self.size_bytes_max, self.withheld_bytes) = (size_bytes_max, 0);
+        self.trim();
+    }
+
+    /// Leaves half of the budget's room to the data, so that an absent follower causes no NOSPACE. Keeps the minimum.
+    pub(super) fn fit(&mut self, free_bytes: usize) {
+        let (most, share) = (self.size_bytes_max, self.size_bytes.midpoint(free_bytes));
+        self.withheld_bytes = most - share.clamp(most / KEPT_SHARE_DIVISOR, most);
+        self.trim();
+    }
+
+    fn trim(&mut self) {
+        while self.size_bytes > self.size_bytes_max - self.withheld_bytes {
             self.drop_oldest();
         }
     }
@@ -42,7 +55,7 @@ impl Recent {
         }
         self.size_bytes += records.bytes().len();
         self.batches.push_back(records.clone());
-        self.set_limit(self.size_bytes_max);
+        self.trim();
     }
 
     /// Drops batches that end at `replicated` or before, but keeps the minimum.
@@ -147,6 +160,20 @@ mod tests {
         assert_eq!(held(&recent), [7, 8, 9, 10, 11, 12]);
         recent.release(Index(12));
         assert_eq!(held(&recent), [9, 10, 11, 12]);
+    }
+
+    /// Goal: the entries give way to the data down to the minimum, and grow again with the room.
+    #[test]
+    fn fits_the_budget() {
+        let mut recent = filled(KEPT_SHARE_DIVISOR * 100, &[2, 2, 2, 2]);
+        recent.fit(200);
+        assert_eq!(held(&recent), [7, 8, 9, 10, 11, 12]);
+        (0..3).for_each(|_| recent.fit(0));
+        recent.push(&Records::of(13, &[1_u8, 1]));
+        assert_eq!(held(&recent), [13, 14]);
+        recent.fit(usize::MAX);
+        recent.push(&Records::of(15, &[1_u8, 1]));
+        assert_eq!(held(&recent), [13, 14, 15, 16]);
     }
 
     /// Goal: the oldest go when there are too many bytes.

@@ -280,6 +280,11 @@ impl Staging {
         &mut self.recent
     }
 
+    /// See [`Recent::fit`].
+    pub(super) fn fit_recent(&mut self, free_bytes: usize) {
+        self.recent.fit(free_bytes);
+    }
+
     /// See [`Recent::release`].
     pub(super) fn release_recent(&mut self, replicated: Index) {
         self.recent.release(replicated);

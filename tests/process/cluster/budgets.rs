@@ -1,5 +1,6 @@
 //! Memory budgets that end before the quota, or differ between members.
 
+use kontiki_engine::base::limits::RECENT_ENTRIES_BYTES_MAX;
 use kontiki_harness::client::block_on;
 use kontiki_harness::values::random_value;
 
@@ -97,6 +98,16 @@ fn small_leader_stopped_the_majority() {
             .is_ok_and(|text| text.contains("it exceeds its memory budget"))
     });
     assert!(stock_alert_fires(&group, 0) && !stock_alert_fires(&group, 1));
+}
+
+/// Goal: the entries that a leader keeps for a missing follower leave the budget to the data.
+#[test]
+fn missing_follower_took_the_budget() {
+    let mut group = start("missing-follower", &[SMALL_MIB; 3], &[]);
+    group.kill(2);
+    for _ in 0..(SMALL_MIB - (RECENT_ENTRIES_BYTES_MAX >> 20)) * PUTS_PER_MIB {
+        eventually(|| grow(&group));
+    }
 }
 
 /// Goal: etcd's alert fires before the member is full, whichever limit comes first. The log and `explain` name that limit.

@@ -128,9 +128,13 @@ impl Shard {
             memory.measured_bytes = used_bytes;
             memory.keyspace_bytes = keyspace.stored_bytes() + keyspace.retained_bytes();
         }
+        let (used_bytes, budget_bytes) =
+            (self.memory_used_bytes(), self.settings.memory_budget_bytes);
+        let log = &mut self.storage.log;
+        log.fit_recent(budget_bytes.saturating_sub(used_bytes));
         let is_well_below =
             |bytes: u64, limit: u64| bytes < limit - limit / RECLAIM_HEADROOM_DIVISOR;
-        let has_room = is_well_below(self.memory_used_bytes(), self.settings.memory_budget_bytes)
+        let has_room = is_well_below(used_bytes, budget_bytes)
             && is_well_below(keyspace.size_bytes(), self.group.budgets.majority_bytes());
         let is_leader = self.raft.role() == Role::Leader;
         self.storage
