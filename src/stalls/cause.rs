@@ -18,7 +18,7 @@ pub enum Cause {
     Busy,
     /// The shard wrote a checkpoint. That gets the blame only for a long turn or a busy core.
     Checkpoint,
-    /// The shard freed compacted versions. That gets the blame only for a long turn or a busy core.
+    /// The shard freed compacted versions, or packed values. That gets the blame only for a long turn or a busy core.
     Compaction,
     /// A read took several turns. That gets the blame only for a long turn or a busy core.
     LargeRead,
@@ -75,7 +75,7 @@ impl Cause {
             Cause::Steal => format!("stolen time or a long turn of {member}"),
             Cause::Busy => format!("a saturated core of {member}"),
             Cause::Checkpoint => format!("a checkpoint at {member}"),
-            Cause::Compaction => format!("a compaction at {member}"),
+            Cause::Compaction => format!("a compaction or packing at {member}"),
             Cause::LargeRead => format!("a large read at {member}"),
             Cause::LargeDeletion => format!("a large deletion at {member}"),
             Cause::LargeWrite => format!("a large write at {member}"),
@@ -103,7 +103,7 @@ impl Cause {
             Cause::Steal => "Check its steal time, and look for very large requests with `kontiki ctl top`.",
             Cause::Busy | Cause::Queue => "Lower the load, or find its source with `kontiki ctl top`.",
             Cause::Checkpoint => "Leave the shard's core more idle time, or raise --checkpoint-payload-bytes.",
-            Cause::Compaction => "Compact more often, in smaller steps.",
+            Cause::Compaction => "Compact more often, in smaller steps. More memory saves packing.",
             Cause::LargeRead => "Find the client with `kontiki ctl top`, and have it read in pages.",
             Cause::LargeDeletion => "Delete fewer keys at a time.",
             Cause::LargeWrite => "Find the client with `kontiki ctl top`, and split its writes.",

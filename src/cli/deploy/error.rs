@@ -71,7 +71,9 @@ pub(crate) enum Error {
     Certificate(#[from] rcgen::Error),
     #[error("cannot run ssh: {0}")]
     Ssh(io::Error),
-    #[error("{0} cannot be reached: {1}\nIf this host is lost for good, mark it `retired: true`")]
+    #[error(
+        "{0} cannot be reached: {1}\nCheck its address, its login and `ssh-options`. If this host is lost for good, mark it `retired: true`"
+    )]
     Unreachable(String, String),
     #[error("{0} failed ({1}):\n{2}\nFix the cause, and run the command again")]
     Script(String, ExitStatus, String),
