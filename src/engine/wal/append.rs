@@ -220,14 +220,14 @@ impl Appender {
         self.staging.recent().between(first, last)
     }
 
-    /// Keeps fewer entries while the memory budget has only `free_bytes` left.
+    /// Notes the part of the memory budget that is left for this log's kept entries and its data.
     pub fn fit_recent(&mut self, free_bytes: u64) {
         self.staging.fit_recent(free_bytes as usize);
     }
 
-    /// Frees kept entries up to `replicated`, down to an eighth of their limit.
-    pub fn release_recent(&mut self, replicated: Index) {
-        self.staging.release_recent(replicated);
+    /// Frees kept entries up to `replicated`, or near the budget up to `committed`. An eighth of their limit stays.
+    pub fn release_recent(&mut self, replicated: Index, committed: Index) {
+        self.staging.release_recent(replicated, committed);
     }
 
     /// Whether [`Self::stage_records`] would take records of these sizes, in bytes, one after the other and behind a

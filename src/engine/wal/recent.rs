@@ -18,25 +18,14 @@ pub(super) struct Recent {
     batches: VecDeque<Records>,
     size_bytes: usize,
     size_bytes_max: usize,
-    /// Part of the maximum that the memory budget has no room for.
-    withheld_bytes: usize,
+    /// Size for which the memory budget has room. `None` before the first measurement.
+    room_bytes: Option<usize>,
 }
 
 impl Recent {
     pub(super) fn set_limit(&mut self, size_bytes_max: usize) {
-        (self.size_bytes_max, self.withheld_bytes) = (size_bytes_max, 0);
-        self.trim();
-    }
-
-    /// Leaves half of the budget's room to the data, so that an absent follower causes no NOSPACE. Keeps the minimum.
-    pub(super) fn fit(&mut self, free_bytes: usize) {
-        let (most, share) = (self.size_bytes_max, self.size_bytes.midpoint(free_bytes));
-        self.withheld_bytes = most - share.clamp(most / KEPT_SHARE_DIVISOR, most);
-        self.trim();
-    }
-
-    fn trim(&mut self) {
-        while self.size_bytes > self.size_bytes_max - self.withheld_bytes {
+        self.size_bytes_max = size_bytes_max;
+        while self.size_bytes > self.size_bytes_max {
             self.drop_oldest();
         }
     }
@@ -55,13 +44,20 @@ impl Recent {
         }
         self.size_bytes += records.bytes().len();
         self.batches.push_back(records.clone());
-        self.trim();
+        self.set_limit(self.size_bytes_max);
     }
 
-    /// Drops batches that end at `replicated` or before, but keeps the minimum.
-    pub(super) fn release(&mut self, replicated: Index) {
+    /// Takes half of the budget's room and leaves the rest to the data, so that a missing follower causes no NOSPACE.
+    pub(super) fn fit(&mut self, free_bytes: usize) {
+        self.room_bytes = Some(self.size_bytes.midpoint(free_bytes));
+    }
+
+    /// Drops batches that end at `replicated` or before. Without room, also drops those up to `committed`. Keeps the minimum.
+    pub(super) fn release(&mut self, replicated: Index, committed: Index) {
+        let room_bytes = self.room_bytes.unwrap_or(usize::MAX);
         while let Some(oldest) = self.batches.front()
-            && oldest.last_index() <= replicated
+            && (oldest.last_index() <= replicated
+                || self.size_bytes > room_bytes && oldest.last_index() <= committed)
             && self.size_bytes - oldest.bytes().len() >= self.size_bytes_max / KEPT_SHARE_DIVISOR
         {
             self.drop_oldest();
@@ -156,24 +152,21 @@ mod tests {
     #[test]
     fn release_keeps_the_minimum() {
         let mut recent = filled(KEPT_SHARE_DIVISOR * 100, &[2, 2, 2, 2]);
-        recent.release(Index(7));
+        recent.release(Index(7), Index(12));
         assert_eq!(held(&recent), [7, 8, 9, 10, 11, 12]);
-        recent.release(Index(12));
+        recent.release(Index(12), Index(12));
         assert_eq!(held(&recent), [9, 10, 11, 12]);
     }
 
-    /// Goal: the entries give way to the data down to the minimum, and grow again with the room.
+    /// Goal: committed batches give way to the data, down to the minimum. Uncommitted ones stay.
     #[test]
-    fn fits_the_budget() {
-        let mut recent = filled(KEPT_SHARE_DIVISOR * 100, &[2, 2, 2, 2]);
-        recent.fit(200);
-        assert_eq!(held(&recent), [7, 8, 9, 10, 11, 12]);
-        (0..3).for_each(|_| recent.fit(0));
-        recent.push(&Records::of(13, &[1_u8, 1]));
-        assert_eq!(held(&recent), [13, 14]);
-        recent.fit(usize::MAX);
-        recent.push(&Records::of(15, &[1_u8, 1]));
-        assert_eq!(held(&recent), [13, 14, 15, 16]);
+    fn release_fits_the_budget() {
+        let mut recent = filled(KEPT_SHARE_DIVISOR * 100, &[2, 2, 2, 2, 2]);
+        for (free_bytes, committed, first) in [(300, 14, 7), (0, 8, 9), (0, 14, 11), (0, 14, 11)] {
+            recent.fit(free_bytes);
+            recent.release(Index(0), Index(committed));
+            assert_eq!(held(&recent), Vec::from_iter(first..=14));
+        }
     }
 
     /// Goal: the oldest go when there are too many bytes.

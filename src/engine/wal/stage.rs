@@ -286,8 +286,8 @@ impl Staging {
     }
 
     /// See [`Recent::release`].
-    pub(super) fn release_recent(&mut self, replicated: Index) {
-        self.recent.release(replicated);
+    pub(super) fn release_recent(&mut self, replicated: Index, committed: Index) {
+        self.recent.release(replicated, committed);
     }
 
     /// The oldest commit; one without records, in a log that ends at `last_index`, when none is staged.

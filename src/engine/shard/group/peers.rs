@@ -398,13 +398,14 @@ impl Shard {
         }
     }
 
-    /// Frees the recent entries that all members have.
+    /// Frees the recent entries that all members have, and those for which the budget has no room.
     pub(in crate::shard) fn release_recent(&mut self) {
         let members = self.raft.membership().members();
         let matched = members.filter_map(|member| Some(self.raft.progress(member)?.matched));
+        let committed = self.raft.commit();
         self.storage
             .log
-            .release_recent(matched.fold(self.raft.commit(), Index::min));
+            .release_recent(matched.fold(committed, Index::min), committed);
     }
 
     /// Whether the leader's entries may come: neither the disk nor the apply is far behind.

@@ -130,8 +130,9 @@ impl Shard {
         }
         let (used_bytes, budget_bytes) =
             (self.memory_used_bytes(), self.settings.memory_budget_bytes);
-        let log = &mut self.storage.log;
-        log.fit_recent(budget_bytes.saturating_sub(used_bytes));
+        let shard_count = self.settings.prefixes.shard_count() as u64;
+        let free_bytes = budget_bytes.saturating_sub(used_bytes);
+        self.storage.log.fit_recent(free_bytes / shard_count);
         let is_well_below =
             |bytes: u64, limit: u64| bytes < limit - limit / RECLAIM_HEADROOM_DIVISOR;
         let has_room = is_well_below(used_bytes, budget_bytes)
