@@ -78,6 +78,7 @@ fn create_oversize_arena() {
     let threshold_bytes: usize = unsafe { raw::read(b"opt.oversize_threshold\0") }.unwrap_or(0);
     std::hint::black_box(Vec::<u8>::with_capacity(threshold_bytes));
     // jemalloc has no background thread yet, so it has set this arena to purge at each free. That would block a core.
+    // This call restores the default delay.
     heap::release_free_pages();
 }
 

@@ -103,7 +103,7 @@ impl Cause {
             Cause::Steal => "Check its steal time, and look for very large requests with `kontiki ctl top`.",
             Cause::Busy | Cause::Queue => "Lower the load, or find its source with `kontiki ctl top`.",
             Cause::Checkpoint => "Leave the shard's core more idle time, or raise --checkpoint-payload-bytes.",
-            Cause::Compaction => "Compact more often, in smaller steps. More memory saves packing.",
+            Cause::Compaction => "Compact more often, in smaller steps. To avoid packing, raise --memory-budget-bytes.",
             Cause::LargeRead => "Find the client with `kontiki ctl top`, and have it read in pages.",
             Cause::LargeDeletion => "Delete fewer keys at a time.",
             Cause::LargeWrite => "Find the client with `kontiki ctl top`, and split its writes.",
