@@ -45,7 +45,7 @@ func TestStalledMember(t *testing.T) {
 			events := connect(t, nil, g.Address).Watch(ctx, "key", clientv3.WithRev(1))
 			put := func(key string, size int) {
 				member.Await(t, func() error {
-					_, err := writer.Put(patient(t), key, strings.Repeat("v", size))
+					_, err := writer.Put(patient(t), key, member.RandomValue(size))
 					return err
 				})
 			}
