@@ -135,7 +135,7 @@ func TestSalvageWithoutParts(t *testing.T) {
 	}
 	aside := t.TempDir() + "/checkpoint"
 	member.Must(0, os.Rename(checkpoint, aside))
-	salvage("entries 1 to", "root has the new password in", "authentication is on", "keys        1001; keys, leases")
+	salvage("entries 1 to", "root has the new password in", "authentication is on", "keys        1001; any keys, leases")
 	member.Must(0, os.Rename(aside, checkpoint))
 	segment := old.DataDir + "/shard-0/wal/0000000000000002.wal"
 	end := bytes.Index(member.Must(os.ReadFile(segment)), []byte(salvageValue(777)))
