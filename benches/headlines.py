@@ -3,6 +3,7 @@
 
 import argparse
 import csv
+import math
 import re
 import statistics
 import sys
@@ -18,31 +19,34 @@ SIDES = ("kontiki", "etcd")
 # Pixels.
 WIDTH, MARGIN, BAR_LEFT, BAR_WIDTH, LINE_HEIGHT = 760, 20, 240, 420, 14
 COLOURS = ("#0969da", "#afb8c1")
-# Ratios that the sentence writes as words.
-FRACTIONS = {"0.5": "half", "0.2": "a fifth of", "0.1": "a tenth of"}
+# The sentence writes a ratio as words if it is within this share of one of these fractions.
+FRACTION_TOLERANCE = 0.05
+FRACTIONS = {1 / 2: "half", 1 / 3: "a third of", 1 / 4: "a quarter of", 1 / 5: "a fifth of", 1 / 10: "a tenth of"}
 
 
 @dataclass(frozen=True)
 class Figure:
-    """The values are those of Kontiki and of etcd."""
+    """The values are those of Kontiki and, if it was measured too, of etcd."""
 
     label: str
     values: list[float]
     unit: str
 
     def cells(self) -> list[str]:
-        return [f"{rounded(value)} {self.unit}".strip() for value in self.values]
+        measured = [f"{rounded(value)} {self.unit}".strip() for value in self.values]
+        return measured + ["not measured"] * (len(SIDES) - len(measured))
 
-    def ratio(self, digits: int = 1) -> str:
-        return rounded(self.values[0] / self.values[1], digits)
+    def ratio(self) -> float:
+        return self.values[0] / self.values[1]
 
     def fraction(self) -> str:
-        return FRACTIONS.get(self.ratio(), f"{self.ratio()} times")
+        near = (words for share, words in FRACTIONS.items() if math.isclose(share, self.ratio(), rel_tol=FRACTION_TOLERANCE))
+        return next(near, f"{rounded(self.ratio())} times")
 
 
-def rounded(value: float, digits: int = 2) -> str:
+def rounded(value: float) -> str:
     # The noise allows two significant digits.
-    return f"{float(f'{value:.{digits}g}'):,g}"
+    return f"{float(f'{value:.2g}'):,g}"
 
 
 def read(name: str) -> str:
@@ -82,17 +86,30 @@ def large_state(pattern: str) -> list[float]:
     return [float(ours), float(theirs)]
 
 
+def documents(column: str) -> list[float]:
+    return [median("documents/output.txt", column, side=side) for side in SIDES]
+
+
+def document_state(figure: str) -> float:
+    return median("documents-state/output.txt", "value", figure=figure)
+
+
 def read_rows() -> dict[str, list[Figure]]:
     return {
-        "everyday: Go client, 250 puts/s of 4 KiB": [
+        "everyday: Go client, 250 puts/s of 4 KiB, random": [
             Figure("p50", go_client("everyday", "p50_ms"), "ms"),
             Figure("p99", go_client("everyday", "p99_ms"), "ms"),
         ],
-        "busy: Go client, 200 callers, 4 KiB": [Figure("puts/s", go_client("busy", "operations_per_second"), "")],
-        "highest rate: kontiki-load, 256 B": [
+        "busy: Go client, 200 callers, 4 KiB, random": [Figure("puts/s", go_client("busy", "operations_per_second"), "")],
+        "highest rate: kontiki-load, 256 B, random": [
             Figure("puts/s", saturated("per_second"), ""),
             Figure("CPU per put", saturated("server_us_per_operation"), "us"),
             Figure("memory", [size / 2**20 for size in saturated("server_rss_bytes")], "MiB"),
+        ],
+        "Kubernetes' writes: small edits of generated documents, most of 9 to 15 kB": [
+            Figure("writes/s", documents("writes_per_second"), ""),
+            Figure("CPU per write", documents("cpu_us_per_write"), "us"),
+            Figure("disk bytes per write", [size / 1000 for size in documents("written_bytes_per_write")], "kB"),
         ],
         "failover: time to the next put": [
             Figure("leader killed", failover_ms("exit", "kill"), "ms"),
@@ -102,20 +119,22 @@ def read_rows() -> dict[str, list[Figure]]:
             Figure("pause", pause_seconds("all endpoints"), "s"),
             Figure("behind Kontiki's gateway", pause_seconds("gateway"), "s"),
         ],
-        "two million keys of 256 B, one member": [
+        "two million keys of 256 B, random, one member": [
             Figure("restart after a checkpoint", large_state(r": start +([\d.]+) s"), "s"),
             Figure("memory", large_state(r"keys of 256 B: (\d+) MiB"), "MiB"),
+        ],
+        f"{document_state('plain_bytes') / 1e9:.0f} GB of generated documents, half of them history, one member": [
+            Figure("peak memory, with a budget of 8 GiB", [document_state("peak_resident_bytes") / 2**30], "GiB"),
         ],
     }
 
 
 def sentence(etcd: str, rows: dict[str, list[Figure]]) -> str:
-    [p50, _], [busy], [highest, *_], [_, silent], *_ = rows.values()
-    # One digit could overstate a small ratio by a third.
-    lowest = busy.ratio(digits=2)
+    [p50, _], [busy], [highest, *_], _, [_, silent], *_ = rows.values()
+    rates = f"{rounded(busy.ratio())} to {rounded(highest.ratio())}"
     return (
-        f"{SENTENCE_START}{etcd}, it has about {p50.fraction()} the median latency, {lowest} to {highest.ratio()} times "
-        f"the rate of puts, and with\nits adaptive timeout {silent.fraction()} the failover time.\n"
+        f"{SENTENCE_START}{etcd}, it has about {p50.fraction()} the median latency, {rates} times "
+        f"the rate of puts, and\nwith its adaptive timeout {silent.fraction()} the failover time.\n"
     )
 
 
@@ -140,8 +159,10 @@ def chart(sides: list[str], rows: dict[str, list[Figure]]) -> str:
     """Returns the SVG. It has its own background, so that it is readable on light and dark pages."""
     y = 30
     parts = [bar(MARGIN + 110 * number, y, 12, COLOURS[number], side) for number, side in enumerate(sides)]
-    parts.append(text(WIDTH - MARGIN, y, "Each pair has its own scale. Shorter is better, except for puts/s.", 'text-anchor="end"'))
+    parts.append(text(WIDTH - MARGIN, y, "Each pair has its own scale. Shorter is better, except for rates.", 'text-anchor="end"'))
     for title, figures in rows.items():
+        if len(figures[0].values) < len(SIDES):
+            continue
         y += 2 * LINE_HEIGHT
         parts.append(text(MARGIN, y, title, 'font-weight="bold"'))
         for figure in figures:
