@@ -31,13 +31,15 @@ class Figure:
     label: str
     values: list[float]
     unit: str
+    # Median of the rounds' ratios, if the sides have run in pairs.
+    paired_ratio: float | None = None
 
     def cells(self) -> list[str]:
         measured = [f"{rounded(value)} {self.unit}".strip() for value in self.values]
         return measured + ["not measured"] * (len(SIDES) - len(measured))
 
     def ratio(self) -> float:
-        return self.values[0] / self.values[1]
+        return self.paired_ratio or self.values[0] / self.values[1]
 
     def fraction(self) -> str:
         near = (words for share, words in FRACTIONS.items() if math.isclose(share, self.ratio(), rel_tol=FRACTION_TOLERANCE))
@@ -53,19 +55,26 @@ def read(name: str) -> str:
     return (ROOT / "bench-results" / name).read_text(encoding="utf-8")
 
 
-def median(name: str, column: str, **wanted: str) -> float:
-    """Returns the median of a column, over the rows whose other columns end with the wanted texts."""
+def numbers(name: str, column: str, **wanted: str) -> list[float]:
+    """Returns a column of the rows whose other columns end with the wanted texts."""
     rows = csv.DictReader(read(name).splitlines())
+    return [float(row[column]) for row in rows if all(row[key].endswith(wanted[key]) for key in wanted)]
+
+
+def median(name: str, column: str, **wanted: str) -> float:
     # Of two middle values, the reports of kontiki-load take the lower one too.
-    return statistics.median_low(float(row[column]) for row in rows if all(row[key].endswith(wanted[key]) for key in wanted))
+    return statistics.median_low(numbers(name, column, **wanted))
 
 
-def go_client(load: str, column: str) -> list[float]:
-    return [median(f"{load}/raw.csv", column, side=side) for side in SIDES]
+def paired(label: str, name: str, column: str, unit: str = "", divisor: int = 1, **wanted: str) -> Figure:
+    """Returns a figure of a run whose sides take turns."""
+    sides = [numbers(name, column, side=side, **wanted) for side in SIDES]
+    ratio = statistics.median_low(ours / theirs for ours, theirs in zip(*sides, strict=True))
+    return Figure(label, [statistics.median_low(rounds) / divisor for rounds in sides], unit, ratio)
 
 
-def saturated(column: str) -> list[float]:
-    return [median("steady/raw.csv", column, side=side, point="in flight", operation="put") for side in SIDES]
+def saturated(label: str, column: str, unit: str = "", divisor: int = 1) -> Figure:
+    return paired(label, "steady/raw.csv", column, unit, divisor, point="in flight", operation="put")
 
 
 def failover_ms(run: str, fault: str = "") -> list[float]:
@@ -86,10 +95,6 @@ def large_state(pattern: str) -> list[float]:
     return [float(ours), float(theirs)]
 
 
-def documents(column: str) -> list[float]:
-    return [median("documents/output.txt", column, side=side) for side in SIDES]
-
-
 def document_state(figure: str) -> float:
     return median("documents-state/output.txt", "value", figure=figure)
 
@@ -97,19 +102,19 @@ def document_state(figure: str) -> float:
 def read_rows() -> dict[str, list[Figure]]:
     return {
         "everyday: Go client, 250 puts/s of 4 KiB, random": [
-            Figure("p50", go_client("everyday", "p50_ms"), "ms"),
-            Figure("p99", go_client("everyday", "p99_ms"), "ms"),
+            paired("p50", "everyday/raw.csv", "p50_ms", "ms"),
+            paired("p99", "everyday/raw.csv", "p99_ms", "ms"),
         ],
-        "busy: Go client, 200 callers, 4 KiB, random": [Figure("puts/s", go_client("busy", "operations_per_second"), "")],
+        "busy: Go client, 200 callers, 4 KiB, random": [paired("puts/s", "busy/raw.csv", "operations_per_second")],
         "highest rate: kontiki-load, 256 B, random": [
-            Figure("puts/s", saturated("per_second"), ""),
-            Figure("CPU per put", saturated("server_us_per_operation"), "us"),
-            Figure("memory", [size / 2**20 for size in saturated("server_rss_bytes")], "MiB"),
+            saturated("puts/s", "per_second"),
+            saturated("CPU per put", "server_us_per_operation", "us"),
+            saturated("memory", "server_rss_bytes", "MiB", 2**20),
         ],
         "Kubernetes' writes: small edits of generated documents, most of 9 to 15 kB": [
-            Figure("writes/s", documents("writes_per_second"), ""),
-            Figure("CPU per write", documents("cpu_us_per_write"), "us"),
-            Figure("disk bytes per write", [size / 1000 for size in documents("written_bytes_per_write")], "kB"),
+            paired("writes/s", "documents/output.txt", "writes_per_second"),
+            paired("CPU per write", "documents/output.txt", "cpu_us_per_write", "us"),
+            paired("disk bytes per write", "documents/output.txt", "written_bytes_per_write", "kB", 1000),
         ],
         "failover: time to the next put": [
             Figure("leader killed", failover_ms("exit", "kill"), "ms"),
@@ -123,7 +128,7 @@ def read_rows() -> dict[str, list[Figure]]:
             Figure("restart after a checkpoint", large_state(r": start +([\d.]+) s"), "s"),
             Figure("memory", large_state(r"keys of 256 B: (\d+) MiB"), "MiB"),
         ],
-        f"{document_state('plain_bytes') / 1e9:.0f} GB of generated documents, half of them history, one member": [
+        f"{document_state('plain_bytes') / 1e9:.0f} GB of generated documents that compress 2.7-fold, half of them history, one member": [
             Figure("peak memory, with a budget of 8 GiB", [document_state("peak_resident_bytes") / 2**30], "GiB"),
         ],
     }
@@ -133,7 +138,7 @@ def sentence(etcd: str, rows: dict[str, list[Figure]]) -> str:
     [p50, _], [busy], [highest, *_], _, [_, silent], *_ = rows.values()
     rates = f"{rounded(busy.ratio())} to {rounded(highest.ratio())}"
     return (
-        f"{SENTENCE_START}{etcd}, it has about {p50.fraction()} the median latency, {rates} times "
+        f"{SENTENCE_START}{etcd}, it has {p50.fraction()} the median latency, {rates} times "
         f"the rate of puts, and\nwith its adaptive timeout {silent.fraction()} the failover time.\n"
     )
 
