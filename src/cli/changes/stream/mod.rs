@@ -3,6 +3,7 @@
 //! Uses only the client API. Must never skip or repeat a revision, and never continue with another history. So after
 //! each new connection it compares the cluster with its [`Position`], and reads the last revisions again.
 
+mod batches;
 mod leases;
 
 use std::collections::VecDeque;
@@ -24,6 +25,7 @@ use kontiki_etcd::api::pb::etcdserverpb::{self as pb, WatchRequest, WatchRespons
 use kontiki_etcd::api::pb::mvccpb::KeyValue;
 use kontiki_etcd::api::watch::SHARD_WATCH_ID_FIRST;
 
+use self::batches::{Batches, last_revision};
 use self::leases::KnownLeases;
 pub(crate) use self::leases::look_up_leases;
 use crate::changes::snapshot::{list_shards, open_database, receive_snapshot};
@@ -175,6 +177,8 @@ pub(crate) struct ChangeStream {
     stall_ticks_max: u32,
     probe_due: Instant,
     leases: KnownLeases,
+    /// Number of batches that the next connection collects. `None` for a single watch.
+    batch_count: Option<usize>,
 }
 
 /// State of one connection.
@@ -193,6 +197,14 @@ struct Watch {
     /// Wall times, each with the revision that the source had then.
     probes: VecDeque<(i64, i64)>,
     stall_ticks: u32,
+    /// Responses of several watches. They move to `ahead` when all have arrived.
+    batches: Option<Batches>,
+    /// Memory of the changes in the fragments of the present response.
+    response_bytes: usize,
+    /// Revisions that the source had beyond the last whole response.
+    backlog: Option<i64>,
+    /// Whether the connection was closed to catch up. A new one follows the responses in `ahead`.
+    is_closed: bool,
 }
 
 impl ChangeStream {
@@ -209,6 +221,7 @@ impl ChangeStream {
             stall_ticks_max: STALL_TICKS_MAX,
             probe_due: now(),
             leases: KnownLeases::default(),
+            batch_count: None,
         }
     }
 
@@ -232,7 +245,7 @@ impl ChangeStream {
     pub(crate) fn poll(&mut self) -> Result<Option<Revision>, StreamError> {
         let polled = self.try_poll();
         if let Err(StreamError::Source(_)) = polled {
-            self.is_fresh = false;
+            (self.is_fresh, self.batch_count) = (false, None);
             self.watcher.fail_over();
             self.caller.disconnect();
         }
@@ -249,6 +262,12 @@ impl ChangeStream {
             self.probe(&mut watch)?;
         }
         if !watch.has_whole_revision() && !self.receive(&mut watch)? {
+            // A stream that catches up reaches a probe only on a later connection.
+            let probes = watch.probes;
+            self.watch = Some(Watch {
+                probes,
+                ..self.open()?
+            });
             return Ok(None);
         }
         self.settle(&mut watch);
@@ -284,24 +303,38 @@ impl ChangeStream {
         if !has_overlap && !self.is_fresh && position.revision > FIRST_MAIN {
             return Err(Break::Unverified(position.revision).into());
         }
-        let create = pb::WatchCreateRequest {
-            key: Bytes::from_static(&[0]),
-            range_end: Bytes::from_static(&[0]),
-            start_revision,
-            watch_id: SHARD_WATCH_ID_FIRST + i64::from(position.shard),
-            fragment: true,
-            ..pb::WatchCreateRequest::default()
-        };
-        let request = WatchRequest {
-            request_union: Some(RequestUnion::CreateRequest(create)),
+        let batches = self
+            .batch_count
+            .take()
+            .map(|count| Batches::new(start_revision, count));
+        let watches = match &batches {
+            Some(batches) => batches.watches().collect(),
+            None => vec![(
+                SHARD_WATCH_ID_FIRST + i64::from(position.shard),
+                start_revision,
+            )],
         };
         self.watcher
             .stream(WatchRequest::PATH, &[("hasleader", "true")])
             .map_err(Failure::from)?;
-        self.watcher.send(&request, false).map_err(Failure::from)?;
+        for (watch_id, start_revision) in watches {
+            let create = pb::WatchCreateRequest {
+                key: Bytes::from_static(&[0]),
+                range_end: Bytes::from_static(&[0]),
+                start_revision,
+                watch_id,
+                fragment: true,
+                ..pb::WatchCreateRequest::default()
+            };
+            let request = WatchRequest {
+                request_union: Some(RequestUnion::CreateRequest(create)),
+            };
+            self.watcher.send(&request, false).map_err(Failure::from)?;
+        }
         self.probe_due = now();
         Ok(Watch {
             is_verified: !has_overlap,
+            batches,
             ..Watch::default()
         })
     }
@@ -333,14 +366,28 @@ impl ChangeStream {
         }
     }
 
-    /// Waits a tick for a response. Returns false if the watch has to start again at a later revision.
+    /// Waits a tick for a response. Returns false if the stream needs a new watch, at a later revision.
     fn receive(&mut self, watch: &mut Watch) -> Result<bool, StreamError> {
+        if watch.is_closed && watch.ahead.is_empty() {
+            return Ok(false);
+        }
         let (response, received_ms) = match watch.ahead.pop_front().map_or_else(|| self.read(), Ok)
         {
             Ok(read) => read,
             Err(ClientError::Late) => return self.note_silence(watch).map(|()| true),
             Err(error) => return Err(Failure::from(error).into()),
         };
+        if let Some(batches) = &mut watch.batches {
+            if !response.events.is_empty() {
+                watch.stall_ticks = 0;
+            }
+            batches.add(response, received_ms);
+            if let Some(batches) = watch.batches.take_if(|batches| batches.is_complete()) {
+                watch.ahead.extend(batches.into_responses());
+                self.close(watch);
+            }
+            return Ok(true);
+        }
         if response.compact_revision > self.position.revision.saturating_add(1) {
             let (first, last) = (self.position.revision + 1, response.compact_revision - 1);
             return Err(Break::Compacted { first, last }.into());
@@ -355,13 +402,21 @@ impl ChangeStream {
         if response.canceled {
             return Err(self.cancellation(&response.cancel_reason).into());
         }
-        let cluster = response.header.unwrap_or_default().cluster_id;
-        if cluster != self.position.cluster {
-            return Err(Break::OtherCluster(cluster).into());
+        let header = response.header.unwrap_or_default();
+        if header.cluster_id != self.position.cluster {
+            return Err(Break::OtherCluster(header.cluster_id).into());
         }
-        if !response.events.is_empty() {
+        if let Some(last) = last_revision(&response) {
             (watch.stall_ticks, watch.received_ms) = (0, received_ms);
             watch.is_fragment = response.fragment;
+            watch.response_bytes += batches::size_bytes(&response);
+            self.batch_count = match response.fragment {
+                true => None,
+                false => self.plan_batches(watch, last, header.revision),
+            };
+            if self.batch_count.is_some() {
+                self.close(watch);
+            }
         }
         for event in response.events {
             let mut change = event.kv.ok_or(Failure::from(ClientError::Nonsense))?;
@@ -375,6 +430,27 @@ impl ChangeStream {
             return Err(Break::TooLarge(watch.changes[0].mod_revision).into());
         }
         Ok(true)
+    }
+
+    /// Returns the number of batches that should follow a whole response, which ends at the revision `last`.
+    fn plan_batches(&self, watch: &mut Watch, last: i64, source_revision: i64) -> Option<usize> {
+        let batch_bytes = std::mem::take(&mut watch.response_bytes);
+        let backlog = source_revision.saturating_sub(last);
+        let has_grown = watch
+            .backlog
+            .replace(backlog)
+            .is_some_and(|before| before < backlog);
+        // Only a Kontiki reports its history. It does not slow down a watch that lags.
+        let is_etcd = self.position.history.is_none();
+        // Otherwise connections could follow each other without a new revision.
+        let has_advanced = last > self.position.revision;
+        Batches::plan(backlog, has_grown, batch_bytes).filter(|_| is_etcd && has_advanced)
+    }
+
+    /// Ends the connection at once, because the source would read the backlog again in each round.
+    fn close(&mut self, watch: &mut Watch) {
+        (watch.is_closed, self.is_fresh) = (true, false);
+        self.watcher.disconnect();
     }
 
     fn read(&mut self) -> Result<(WatchResponse, i64), ClientError> {

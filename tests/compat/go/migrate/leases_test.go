@@ -30,13 +30,29 @@ type follower struct {
 func (m *migration) follow(address string, flags ...string) *follower {
 	f := &follower{archive: filepath.Join(m.t.TempDir(), "archive"), metrics: member.FreeAddress(m.t)}
 	words := []string{"backup", "--follow", f.archive, "--endpoints", address, "--listen-metrics", f.metrics}
-	f.cmd = exec.CommandContext(m.ctx, member.Subject(m.t).Binary, slices.Concat(words, flags, m.flags)...)
+	m.run(f, slices.Concat(words, flags, m.flags))
+	return f
+}
+
+func (m *migration) run(f *follower, words []string) {
+	f.cmd = exec.CommandContext(m.ctx, member.Subject(m.t).Binary, words...)
 	f.cmd.Env, f.cmd.Stderr = []string{"TMPDIR=" + m.t.TempDir()}, m.t.Output()
 	f.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	member.Must(0, f.cmd.Start())
-	m.t.Cleanup(func() { _, _ = f.cmd.Process.Kill(), f.cmd.Wait() })
+	m.t.Cleanup(f.kill)
 	f.await(m.t, 1)
-	return f
+}
+
+func (f *follower) kill() { _, _ = f.cmd.Process.Kill(), f.cmd.Wait() }
+
+// restoreArchive returns a client of a new member with the newest point of the archive.
+func (m *migration) restoreArchive(f *follower) *clientv3.Client {
+	return m.connect(member.ClusterOf(m.t, member.Subject(m.t), 1, member.Options{Prepare: func(directory string, cluster []string) {
+		restore := exec.Command(member.Subject(m.t).Binary, append([]string{"restore", f.archive, "--data-dir", directory}, cluster...)...)
+		if output, err := restore.CombinedOutput(); err != nil {
+			m.t.Fatalf("restore: %v\n%s", err, output)
+		}
+	}}), "")
 }
 
 // revision returns the last one that the archive has, or zero.
@@ -118,13 +134,7 @@ func TestLeaseLookupsArePipelined(t *testing.T) {
 			check("the copy", copying)
 			backup.await(t, last)
 			check("the backup", saving)
-			restored := member.ClusterOf(t, member.Subject(t), 1, member.Options{Prepare: func(directory string, cluster []string) {
-				restore := exec.Command(member.Subject(t).Binary, append([]string{"restore", backup.archive, "--data-dir", directory}, cluster...)...)
-				if output, err := restore.CombinedOutput(); err != nil {
-					t.Fatalf("restore: %v\n%s", err, output)
-				}
-			}})
-			m.same(m.leasesAndUsers(m.connect(restored, "")), m.leasesAndUsers(source))
+			m.same(m.leasesAndUsers(m.restoreArchive(backup)), m.leasesAndUsers(source))
 
 			grant(false)
 			copied := m.connect(m.target, "", local)
