@@ -8,7 +8,7 @@
 //! watch 1: 5001..=6000    watch 2: 6001..=7000    watch 3: 7001..=8000
 //! ```
 //!
-//! This module only orders the responses. The stream then checks them like those of a single watch.
+//! This module plans the watches and orders their responses. The stream then checks these like those of a single watch.
 
 use kontiki_etcd::api::pb::etcdserverpb::WatchResponse;
 

@@ -409,7 +409,9 @@ impl ChangeStream {
         if let Some(last) = last_revision(&response) {
             (watch.stall_ticks, watch.received_ms) = (0, received_ms);
             watch.is_fragment = response.fragment;
-            watch.response_bytes += batches::size_bytes(&response);
+            let size_bytes = batches::size_bytes(&response);
+            watch.size_bytes += size_bytes;
+            watch.response_bytes += size_bytes;
             self.batch_count = match response.fragment {
                 true => None,
                 false => self.plan_batches(watch, last, header.revision),
@@ -423,7 +425,6 @@ impl ChangeStream {
             // Copies, because a part of the response would keep its whole buffer in memory.
             change.key = Bytes::copy_from_slice(&change.key);
             change.value = Bytes::copy_from_slice(&change.value);
-            watch.size_bytes += Revision::change_bytes(&change);
             watch.changes.push_back(change);
         }
         if watch.size_bytes > REVISION_BYTES_MAX && !watch.has_whole_revision() {
