@@ -2,8 +2,6 @@ package migrate
 
 import (
 	"fmt"
-	"io"
-	"net/http"
 	"sync"
 	"testing"
 
@@ -40,12 +38,10 @@ func TestBacklog(t *testing.T) {
 			m.run(backup, backup.cmd.Args[1:])
 			backup.await(t, last)
 
-			response := member.Must(http.Get(m.source[0].URL() + "/metrics"))
-			defer response.Body.Close()
-			page := string(member.Must(io.ReadAll(response.Body)))
+			metrics := page(m.source[0], "/metrics")
 			// etcd 3.7 counts the end of a stream as a request too.
-			requests := member.SumSamples(page, "grpc_server_msg_received_total", "Watch")
-			if streams := member.SumSamples(page, "grpc_server_started_total", "Watch"); requests <= 2*streams {
+			requests := member.SumSamples(metrics, "grpc_server_msg_received_total", "Watch")
+			if streams := member.SumSamples(metrics, "grpc_server_started_total", "Watch"); requests <= 2*streams {
 				t.Errorf("%v requests on %v watch streams", requests, streams)
 			}
 			state := func(client *clientv3.Client) (lines []string) {

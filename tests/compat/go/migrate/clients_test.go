@@ -3,8 +3,6 @@ package migrate
 import (
 	"context"
 	"fmt"
-	"io"
-	"net/http"
 	"os"
 	"os/exec"
 	"regexp"
@@ -77,10 +75,8 @@ func TestPassedCallsAreObserved(t *testing.T) {
 	if _, err := bob.Get(m.ctx, "ann/key"); err == nil {
 		t.Fatal("bob has read the key of ann")
 	}
-	page := member.Must(http.Get(m.target[0].URL() + "/metrics"))
-	defer page.Body.Close()
 	puts := regexp.MustCompile(`grpc_server_handled_total{grpc_code="OK",grpc_method="Put".* (\d+)`)
-	if found := puts.FindStringSubmatch(string(member.Must(io.ReadAll(page.Body)))); found == nil || found[1] != "2" {
+	if found := puts.FindStringSubmatch(page(m.target[0], "/metrics")); found == nil || found[1] != "2" {
 		t.Errorf("the metrics have %q, want 2 puts", found)
 	}
 	member.Await(t, func() error {
@@ -155,9 +151,7 @@ func TestExplainWithHungSource(t *testing.T) {
 		t.Fatal("a hung source has taken a put")
 	}
 	member.Await(t, func() error {
-		page := member.Must(http.Get(m.target[0].URL() + "/debug/stalls?seconds=60"))
-		defer page.Body.Close()
-		if text := string(member.Must(io.ReadAll(page.Body))); !strings.Contains(text, `"class":"local"`) {
+		if text := page(m.target[0], "/debug/stalls?seconds=60"); !strings.Contains(text, `"class":"local"`) {
 			return fmt.Errorf("the put is not recorded as one that needs no other member: %s", text)
 		}
 		return nil

@@ -3,8 +3,6 @@ package migrate
 import (
 	"errors"
 	"fmt"
-	"io"
-	"net/http"
 	"os"
 	"slices"
 	"strings"
@@ -169,9 +167,7 @@ func (m *migration) leaders() map[string]*member.Member {
 	for victim, members := range map[string][]*member.Member{sourceLeader: m.source, newLeader: m.target} {
 		member.Await(m.t, func() error {
 			for _, one := range members {
-				response := member.Must(http.Get(one.URL() + "/metrics"))
-				metrics := member.Must(io.ReadAll(response.Body))
-				if _ = response.Body.Close(); strings.Contains(string(metrics), "\netcd_server_is_leader 1") {
+				if strings.Contains(page(one, "/metrics"), "\netcd_server_is_leader 1") {
 					found[victim] = one
 					return nil
 				}

@@ -8,6 +8,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
+	"net/http"
 	"os/exec"
 	"slices"
 	"strings"
@@ -100,6 +102,13 @@ func urls(members []*member.Member) (all []string) {
 }
 
 func list(members []*member.Member) string { return strings.Join(urls(members), ",") }
+
+// page returns the body of a member's HTTP path.
+func page(one *member.Member, path string) string {
+	response := member.Must(http.Get(one.URL() + path))
+	defer response.Body.Close()
+	return string(member.Must(io.ReadAll(response.Body)))
+}
 
 // certified returns the TLS settings of a client with a common name, or nil without TLS.
 func (m *migration) certified(name string) *tls.Config {
