@@ -123,7 +123,7 @@ impl Shard {
             timeouts: self.timeout_status(),
             retransmission_ms: self.settings.retransmission_ms,
             memory_used_bytes: self.memory_used_bytes(),
-            are_followers_full: self.storage.memory.has_exhausted_followers(),
+            are_followers_full: self.memory.has_exhausted_followers(),
             memory_budget_bytes: self.settings.memory_budget_bytes,
             members: cluster
                 .members_at_head()

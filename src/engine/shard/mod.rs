@@ -11,6 +11,7 @@
 //! ```
 
 mod group;
+mod memory;
 mod requests;
 mod sharding;
 mod state;
@@ -40,6 +41,8 @@ use self::group::Group;
 use self::group::consensus::has_others;
 use self::group::delays::Delays;
 pub use self::group::leaderless::LeaderLoss;
+use self::memory::Memory;
+pub use self::memory::heap::{HeapEffects, HeapUsage};
 use self::requests::Requests;
 pub use self::requests::bulk_writes::BulkLimits;
 pub use self::requests::deadlines::request_time_max;
@@ -55,7 +58,6 @@ use self::state::auto_compaction::AutoCompactor;
 use self::state::cluster::ClusterChange;
 use self::state::entry::{ClusterEffect, EntryBody};
 pub use self::state::first::{FirstCheckpoint, FirstState};
-pub use self::state::heap::{HeapEffects, HeapUsage};
 use self::state::leases::LeaseTimers;
 use self::state::replay::Replayed;
 pub use self::state::write_wait::WriteWait;
@@ -166,6 +168,7 @@ pub struct Shard {
     outputs: Vec<Output>,
     state: State,
     storage: Storage,
+    memory: Memory,
     requests: Requests,
     leases: LeaseTimers,
     compactor: AutoCompactor,
@@ -276,6 +279,7 @@ impl Shard {
             outputs: Vec::new(),
             state,
             storage,
+            memory: Memory::default(),
             requests: Requests::new(settings.seed),
             leases: LeaseTimers::default(),
             compactor: AutoCompactor::default(),

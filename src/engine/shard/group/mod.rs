@@ -1,7 +1,6 @@
 //! The shard's group: consensus, the entries its members exchange, and checkpoints for followers that lag.
 
 pub(crate) mod admission;
-mod budgets;
 pub(crate) mod consensus;
 pub(crate) mod delays;
 pub(crate) mod fence;
@@ -18,7 +17,6 @@ pub(crate) mod transfer;
 
 use std::collections::BTreeSet;
 
-use self::budgets::Budgets;
 use self::fence::Fence;
 use self::held::Held;
 use self::leaderless::Leaderless;
@@ -55,7 +53,6 @@ pub(crate) struct Group {
     pub(crate) messages: Vec<(MemberId, PeerMessage)>,
     pub(crate) leaderless: Leaderless,
     pub(crate) pace: Pace,
-    pub(crate) budgets: Budgets,
     pub(crate) traffic: Traffic,
     held: Held,
     /// Number of changes of the members when `held` was last reset.
@@ -90,7 +87,6 @@ impl Group {
             fence: None,
             leaderless: Leaderless::default(),
             pace: Pace::default(),
-            budgets: Budgets::default(),
             traffic: Traffic::default(),
             held: Held::default(),
             held_for: 0,

@@ -109,7 +109,7 @@ impl Shard {
 
     /// Returns whether leadership must not come to this member: its disk is full, its files are deleted, it stops, or it
     /// cannot follow the root shard.
-    pub(super) fn is_unfit_to_lead(&self) -> bool {
+    pub(in crate::shard) fn is_unfit_to_lead(&self) -> bool {
         self.storage.is_full()
             || self.has_deleted_files()
             || self.stopping
@@ -119,7 +119,7 @@ impl Shard {
 
     /// Returns whether a follower is fit to lead, by its last report. A follower without a report counts as fit.
     pub(in crate::shard) fn is_fit_to_lead(&self, id: MemberId) -> bool {
-        self.group.budgets.may_lead(id) && !self.state.cluster.leaving_at_head().contains(&id)
+        self.memory.followers.may_lead(id) && !self.state.cluster.leaving_at_head().contains(&id)
     }
 
     /// Returns whether a leader that could also stay may hand over to this follower.

@@ -10,7 +10,6 @@ pub mod cluster;
 pub(crate) mod entry;
 pub(crate) mod evaluate;
 pub(crate) mod first;
-pub(crate) mod heap;
 pub(crate) mod leases;
 pub(crate) mod migration;
 pub(crate) mod plan;
@@ -23,7 +22,7 @@ pub(crate) mod write_wait;
 
 use self::applier::Applier;
 use self::cluster::{ClusterChange, ClusterState};
-use self::heap::Heap;
+use super::memory::heap::Heap;
 use crate::base::{Feature, Index};
 use crate::keyspace::Keyspace;
 use crate::keyspace::digest::Digest;

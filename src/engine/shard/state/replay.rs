@@ -6,7 +6,6 @@
 use super::State;
 use super::cluster::ClusterChange;
 use super::entry::{ArchivedEntryBody, EntryBody, ForwardId};
-use super::heap::{HeapEffects, HeapUsage};
 use super::migration::Migration;
 use crate::base::limits::SLICE_STEPS_MAX;
 use crate::base::planted::Planted;
@@ -20,6 +19,7 @@ use crate::keyspace::difference::saved_bytes;
 use crate::keyspace::steps::Steps;
 use crate::raft::{LogTerms, Membership, Position};
 use crate::shard::event::UnknownRow;
+use crate::shard::memory::heap::{HeapEffects, HeapUsage};
 use crate::shard::storage::checkpoints::CheckpointSummary;
 use crate::wal;
 

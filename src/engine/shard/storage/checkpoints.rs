@@ -96,7 +96,7 @@ impl ToSend {
 
 /// Checkpoints of a shard.
 pub(crate) struct Checkpoints {
-    pub(super) limits: CheckpointLimits,
+    pub(in crate::shard) limits: CheckpointLimits,
     /// The newest that is durable.
     last: Option<CheckpointSummary>,
     /// End of the log when it began.

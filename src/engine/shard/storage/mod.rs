@@ -1,15 +1,13 @@
-//! This member's own disk and memory: checkpoints, damaged segments, deleted files, a full file system, slow syncs, and the budget.
+//! This member's own disk: checkpoints, damaged segments, deleted files, a full file system, and slow syncs.
 
 pub mod checkpoints;
 mod deleted;
-pub(crate) mod memory;
 pub(crate) mod repair;
 pub(crate) mod space;
 pub(crate) mod stall;
 mod stored_level;
 
 use self::checkpoints::{CheckpointLimits, CheckpointSummary, Checkpoints};
-use self::memory::Memory;
 use self::repair::Repair;
 use self::space::DiskSpace;
 use self::stall::SyncWatch;
@@ -27,7 +25,6 @@ pub(crate) struct Storage {
     pub(crate) preparing: bool,
     /// Room on the file system.
     pub(crate) space: DiskSpace,
-    pub(crate) memory: Memory,
     pub(crate) checkpoints: Checkpoints,
     /// Damage in sealed segments, and what is done about it.
     pub(crate) repair: Repair,
@@ -51,7 +48,6 @@ impl Storage {
             spare: None,
             preparing: false,
             space: DiskSpace::default(),
-            memory: Memory::default(),
             checkpoints: Checkpoints::new(limits, last),
             repair: Repair::default(),
             sync: SyncWatch::default(),

@@ -109,7 +109,7 @@ impl Shard {
             kind: AlarmKind::NoSpace,
         };
         let is_wanted = wanted.is_none_or(|kind| kind == AlarmKind::NoSpace);
-        let is_full = self.storage.is_full() || self.storage.memory.is_exhausted();
+        let is_full = self.storage.is_full() || self.memory.is_exhausted();
         if is_wanted && is_full && !alarms.contains(&alarm) {
             alarms.push(alarm);
         }

@@ -66,7 +66,7 @@ impl Shard {
             return u64::MAX;
         }
         // The old keys are dropped without tombstones.
-        let used = self.storage.memory.allocated_bytes(&self.state.keyspace);
+        let used = self.memory.allocated_bytes(&self.state.keyspace);
         limit.saturating_sub(old.max(used))
     }
 
@@ -90,7 +90,7 @@ impl Shard {
 
     fn memory_without_keyspace(&self) -> MemoryUse {
         let keyspace = &self.state.keyspace;
-        let used_bytes = self.storage.memory.allocated_bytes(keyspace);
+        let used_bytes = self.memory.allocated_bytes(keyspace);
         MemoryUse {
             used_bytes: used_bytes.saturating_sub(keyspace.stored_bytes()),
             budget_bytes: self.settings.memory_budget_bytes,

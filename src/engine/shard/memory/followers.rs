@@ -53,7 +53,7 @@ impl Budgets {
         self.majority_bytes.unwrap_or(u64::MAX)
     }
 
-    pub(super) fn may_lead(&self, id: MemberId) -> bool {
+    pub(in crate::shard) fn may_lead(&self, id: MemberId) -> bool {
         self.reports.get(&id).is_none_or(|report| report.may_lead)
     }
 }
@@ -72,11 +72,11 @@ impl Shard {
     /// Notes a change of the leader.
     pub(in crate::shard) fn reset_budgets(&mut self, now: Instant) {
         if self.settings.planted.has(Defect::ReportsErased) {
-            self.group.budgets.reports.clear();
+            self.memory.followers.reports.clear();
         }
-        self.group.budgets = Budgets {
+        self.memory.followers = Budgets {
             since: now,
-            reports: std::mem::take(&mut self.group.budgets.reports),
+            reports: std::mem::take(&mut self.memory.followers.reports),
             ..Budgets::default()
         };
         self.tick_budgets(now);
@@ -89,19 +89,19 @@ impl Shard {
         now: Instant,
     ) {
         if self.raft.membership().contains(from) {
-            self.group.budgets.reports.insert(from, report);
+            self.memory.followers.reports.insert(from, report);
             self.tick_budgets(now);
         }
     }
 
     /// Sends a report ahead of a vote, so that the candidate has it before its first write.
-    pub(super) fn report_to_candidate(&mut self, candidate: MemberId) {
+    pub(in crate::shard) fn report_to_candidate(&mut self, candidate: MemberId) {
         let report = PeerMessage::Memory(self.own_report());
         self.group.messages.push((candidate, report));
     }
 
     pub(in crate::shard) fn tick_budgets(&mut self, now: Instant) {
-        let reports = &mut self.group.budgets.reports;
+        let reports = &mut self.memory.followers.reports;
         reports.retain(|id, _| self.raft.membership().contains(*id));
         if self.raft.role() == Role::Leader {
             let voters = self.other_voters().map(|(id, _)| id);
@@ -116,19 +116,19 @@ impl Shard {
 
     /// Returns whether writes wait, because they have room only if certain followers respond to this new leader.
     pub(in crate::shard) fn awaits_first_responses(&self) -> bool {
-        let unsure_bytes = self.group.budgets.unsure_bytes;
+        let unsure_bytes = self.memory.followers.unsure_bytes;
         unsure_bytes.is_some_and(|bytes| self.state.keyspace.size_bytes() >= bytes)
     }
 
     /// Returns whether writes wait, because this leader is about to hand over to a member with room.
     pub(in crate::shard) fn awaits_larger_leader(&self) -> bool {
-        let hold_bytes = self.group.budgets.hold_bytes;
+        let hold_bytes = self.memory.followers.hold_bytes;
         hold_bytes.is_some_and(|bytes| self.state.keyspace.size_bytes() >= bytes)
     }
 
     /// Returns whether a follower would soon hand over again for its budget.
     pub(in crate::shard) fn is_too_small_to_lead(&self, id: MemberId) -> bool {
-        let reports = &self.group.budgets.reports;
+        let reports = &self.memory.followers.reports;
         reports.get(&id).is_some_and(|&report| {
             let needed_bytes =
                 self.state.keyspace.size_bytes() + report.budget_bytes / RETURN_DIVISOR;
@@ -147,14 +147,14 @@ impl Shard {
 
     fn report_budget(&mut self, leader: MemberId, now: Instant) {
         let report = self.own_report();
-        let is_known = self.group.budgets.sent.is_some_and(|(sent, at)| {
+        let is_known = self.memory.followers.sent.is_some_and(|(sent, at)| {
             now.since(at) < REPEAT_INTERVAL
                 && sent.may_lead == report.may_lead
                 && sent.capacity_bytes.abs_diff(report.capacity_bytes)
                     <= report.budget_bytes / CHANGE_DIVISOR
         });
         if !is_known {
-            self.group.budgets.sent = Some((report, now));
+            self.memory.followers.sent = Some((report, now));
             self.group
                 .messages
                 .push((leader, PeerMessage::Memory(report)));
@@ -166,7 +166,7 @@ impl Shard {
         let least_bytes = capacities.map(|report| report.capacity_bytes).min();
         let sure_bytes = self.majority_capacity(least_bytes.unwrap_or(u64::MAX), now);
         let possible_bytes = self.majority_capacity(u64::MAX, now);
-        let budgets = &mut self.group.budgets;
+        let budgets = &mut self.memory.followers;
         budgets.unsure_bytes = sure_bytes.filter(|_| {
             sure_bytes < possible_bytes && !self.settings.planted.has(Defect::ReportsErased)
         });
@@ -176,7 +176,7 @@ impl Shard {
 
     /// Returns the capacity of a reachable majority. A voter whose first response may still come counts with `awaited_bytes`.
     fn majority_capacity(&self, awaited_bytes: u64, now: Instant) -> Option<u64> {
-        let Budgets { since, reports, .. } = &self.group.budgets;
+        let Budgets { since, reports, .. } = &self.memory.followers;
         let capacity = |id: &MemberId| {
             if *id == self.raft.id() {
                 return Some(u64::MAX);
@@ -203,25 +203,25 @@ impl Shard {
     fn hand_over_if_full(&mut self, now: Instant) {
         let own = self.own_report();
         let successor = self.larger_successor(own, now);
-        let may_find_one = now.since(self.group.budgets.since) < FIRST_REPORTS_WAIT
+        let may_find_one = now.since(self.memory.followers.since) < FIRST_REPORTS_WAIT
             && self
                 .other_voters()
                 .any(|(_, report)| report.is_none_or(|report| report.is_larger_than(own)));
-        self.group.budgets.hold_bytes = (successor.is_some() || may_find_one)
+        self.memory.followers.hold_bytes = (successor.is_some() || may_find_one)
             .then(|| own.capacity_bytes.saturating_sub(own.margin_bytes()));
         // A write that is larger than the margin fails before the margin is reached.
-        if (self.awaits_larger_leader() || self.storage.memory.has_exhausted_own())
+        if (self.awaits_larger_leader() || self.memory.has_exhausted_own())
             && let Some(to) = successor
             && self.raft.transfer_leader(Some(to), now).is_ok()
         {
-            self.group.budgets.asked = Some((to, now));
+            self.memory.followers.asked = Some((to, now));
             self.notices.push(Notice::LargerLeader(to));
         }
     }
 
     /// Returns the voter to hand over to, if a majority without this leader has room for more data.
     fn larger_successor(&self, own: MemoryReport, now: Instant) -> Option<MemberId> {
-        let asked = self.group.budgets.asked;
+        let asked = self.memory.followers.asked;
         if asked.is_some_and(|(_, at)| now.since(at) < RETRY_INTERVAL) {
             return None;
         }
@@ -252,6 +252,6 @@ impl Shard {
         let voters = self.raft.membership().voters.iter();
         voters
             .filter(|id| **id != self.raft.id())
-            .map(|id| (*id, self.group.budgets.reports.get(id).copied()))
+            .map(|id| (*id, self.memory.followers.reports.get(id).copied()))
     }
 }

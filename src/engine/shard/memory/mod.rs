@@ -4,12 +4,16 @@
 //!
 //! Readers never cause a rejection. The memory of clients is not part of the measured memory, and cursors that keep
 //! compacted versions are ended when a limit is reached. While such versions are being freed, the limits are a little
-//! higher. The budgets of followers count too: see `group::budgets`.
+//! higher. The budgets of followers count too: see `followers`.
 //!
 //! The versions that snapshots retain count towards no limit. If they fill the budget, writes wait, and then those snapshots end.
 
+mod followers;
+pub(super) mod heap;
+
 use std::time::Duration;
 
+use self::followers::Budgets;
 use crate::base::Instant;
 use crate::base::limits::{
     RECLAIM_HEADROOM_DIVISOR, SNAPSHOT_RETAINED_DIVISOR, SPACE_WARNING_PERCENT,
@@ -52,6 +56,7 @@ pub(crate) struct Memory {
     ended_at: Option<Instant>,
     near_at: Option<Instant>,
     exceeded_at: Option<Instant>,
+    pub(super) followers: Budgets,
 }
 
 impl Memory {
@@ -85,7 +90,7 @@ impl Shard {
     /// Returns the memory that counts towards the budget. It includes room for deleting all keys: that is the way out
     /// of a full member.
     pub(in crate::shard) fn memory_used_bytes(&self) -> u64 {
-        let (memory, keyspace) = (&self.storage.memory, &self.state.keyspace);
+        let (memory, keyspace) = (&self.memory, &self.state.keyspace);
         let headroom = self.settings.memory_budget_bytes / DELETION_HEADROOM_DIVISOR;
         let reserved = keyspace.deletion_bytes().saturating_sub(headroom);
         let stored = keyspace.stored_bytes();
@@ -122,7 +127,7 @@ impl Shard {
     }
 
     pub(in crate::shard) fn memory_measured(&mut self, used_bytes: u64, now: Instant) {
-        let (memory, keyspace) = (&mut self.storage.memory, &self.state.keyspace);
+        let (memory, keyspace) = (&mut self.memory, &self.state.keyspace);
         // A tick may repeat the last measurement. The keyspace's growth since then must still count.
         if used_bytes != memory.measured_bytes || used_bytes == 0 {
             memory.measured_bytes = used_bytes;
@@ -136,10 +141,12 @@ impl Shard {
         let is_well_below =
             |bytes: u64, limit: u64| bytes < limit - limit / RECLAIM_HEADROOM_DIVISOR;
         let has_room = is_well_below(used_bytes, budget_bytes)
-            && is_well_below(keyspace.size_bytes(), self.group.budgets.majority_bytes());
+            && is_well_below(
+                keyspace.size_bytes(),
+                self.memory.followers.majority_bytes(),
+            );
         let is_leader = self.raft.role() == Role::Leader;
-        self.storage
-            .memory
+        self.memory
             .exhausted_at
             .take_if(|at| !is_leader || has_room && now.since(*at) >= ALARM_TIME);
         self.warn_of_limits(now);
@@ -151,7 +158,7 @@ impl Shard {
             (self.memory_used_bytes(), self.settings.memory_budget_bytes);
         let is_follower = self.raft.leader().is_some_and(|id| id != self.raft.id());
         if is_follower && used_bytes > budget_bytes {
-            if is_due(&mut self.storage.memory.exceeded_at, now, REPORT_INTERVAL) {
+            if is_due(&mut self.memory.exceeded_at, now, REPORT_INTERVAL) {
                 self.notices.push(Notice::AboveBudget {
                     used_bytes,
                     budget_bytes,
@@ -168,7 +175,7 @@ impl Shard {
             _ => ("--memory-budget-bytes", used_bytes, budget_bytes),
         };
         if used_bytes > limit_bytes / 100 * SPACE_WARNING_PERCENT
-            && is_due(&mut self.storage.memory.near_at, now, WARNING_INTERVAL)
+            && is_due(&mut self.memory.near_at, now, WARNING_INTERVAL)
         {
             self.notices.push(Notice::NearLimit {
                 flag,
@@ -189,7 +196,7 @@ impl Shard {
             bytes + cost >= limit.saturating_add(headroom)
         };
         let (size, used) = (keyspace.size_bytes(), self.memory_used_bytes());
-        let majority = self.group.budgets.majority_bytes();
+        let majority = self.memory.followers.majority_bytes();
         let budget = self.settings.memory_budget_bytes;
         let is_above_quota = self
             .settings
@@ -208,15 +215,15 @@ impl Shard {
             let _raised = self.append_cluster_change(ClusterChange::AlarmRaised(alarm));
         } else if is_above_budget || is_above_majority {
             // The rest of the process may shrink by itself, so this alarm is not logged and needs no disarming.
-            self.storage.memory.exhausted_at = Some(now);
-            self.storage.memory.is_for_followers = !is_above_budget;
+            self.memory.exhausted_at = Some(now);
+            self.memory.is_for_followers = !is_above_budget;
         } else {
-            self.storage.memory.exhausted_at = None;
+            self.memory.exhausted_at = None;
             return Ok(());
         }
         if is_above_budget || is_above_majority {
             self.counts.writes_above_budget += 1;
-            if is_due(&mut self.storage.memory.rejected_at, now, REPORT_INTERVAL) {
+            if is_due(&mut self.memory.rejected_at, now, REPORT_INTERVAL) {
                 self.notices.push(match is_above_budget {
                     true => Notice::MemoryFull {
                         used_bytes: used,
@@ -243,7 +250,7 @@ impl Shard {
         // Under the alarm no write of this shard needs their memory.
         let is_full = used_bytes >= budget_bytes - 2 * allowed_bytes
             && (has_siblings || !self.state.cluster.in_force(AlarmKind::NoSpace));
-        let since = self.storage.memory.snapshot_wait_since;
+        let since = self.memory.snapshot_wait_since;
         let waited = since.map_or(Duration::ZERO, |since| now.since(since));
         let state = &mut self.state;
         state.awaits_snapshots =
@@ -252,7 +259,7 @@ impl Shard {
             Role::Leader => !self.requests.writes.is_empty(),
             _ => state.applier.has_work(),
         };
-        self.storage.memory.snapshot_wait_since =
+        self.memory.snapshot_wait_since =
             (state.awaits_snapshots && (has_writes || has_siblings)).then_some(now);
     }
 
@@ -264,8 +271,8 @@ impl Shard {
             || size
                 >= self
                     .capacity_bytes()
-                    .min(self.group.budgets.majority_bytes());
-        let (memory, keyspace) = (&mut self.storage.memory, &mut self.state.keyspace);
+                    .min(self.memory.followers.majority_bytes());
+        let (memory, keyspace) = (&mut self.memory, &mut self.state.keyspace);
         if is_full
             && keyspace.end_compacted_cursors()
             && is_due(&mut memory.ended_at, now, REPORT_INTERVAL)
