@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use kontiki_engine::base::limits::{CHECKPOINT_BLOCK_BYTES, SLICE_STEPS_MAX};
 use kontiki_engine::base::{ClusterId, Index, ShardId};
 use kontiki_engine::checkpoint::{CheckpointError, CheckpointId, Reader, Restored, Source};
-use kontiki_engine::keyspace::cold::MemoryUse;
 use kontiki_engine::keyspace::steps::Steps;
+use kontiki_engine::shard::Thresholds;
 use kontiki_engine::shard::held::Held;
 use kontiki_engine::shard::restart::Checkpoints;
 use kontiki_runtime::io::{heap, memory_budget};
@@ -141,10 +141,8 @@ fn load(
     let mut reader = Reader::new(cluster, shard);
     read_ahead(path, |piece| {
         // The file may come from a member with more memory.
-        reader.note_memory(MemoryUse {
-            used_bytes: heap::allocated_bytes(),
-            budget_bytes: memory_budget::bytes(),
-        });
+        reader
+            .note_memory(Thresholds::of(memory_budget::bytes()).with_use(heap::allocated_bytes()));
         while reader.pack(&mut Steps::new(SLICE_STEPS_MAX)) {}
         piece
             .chunks(CHECKPOINT_BLOCK_BYTES)

@@ -275,8 +275,6 @@ const _: () = assert!(
 pub const SNAPSHOT_BLOB_BYTES: usize = 32 * KIB as usize;
 /// Part of a snapshot that a thread encodes at a time. Soft by one value.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 16 * SNAPSHOT_BLOB_BYTES;
-/// Part of the memory budget that the retained versions of a snapshot may take, however full the member is.
-pub const SNAPSHOT_RETAINED_DIVISOR: u64 = 64;
 /// Sum of the times for which writes wait for the memory that one snapshot retains.
 pub const SNAPSHOT_WRITE_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Snapshots and hashes that a member computes at a time.

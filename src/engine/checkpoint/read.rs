@@ -3,7 +3,7 @@
 //! Nothing is believed before it was checked: first what [`Scanner`] checks, then whether the items make a state.
 //! Whatever the bytes are, memory stays below what the blocks themselves hold, plus one item.
 
-use crate::base::limits::{COLD_ROOM_DIVISOR, ENTRY_SIZE_BYTES_MAX};
+use crate::base::limits::ENTRY_SIZE_BYTES_MAX;
 use crate::base::{ClusterId, ShardId};
 use crate::checkpoint::format::{
     FORMAT_VERSION, HeaderError, Origin, Row, TABLE_LEASES, TABLE_V2, leases_of, parse_header,
@@ -163,8 +163,7 @@ impl Reader {
         if let Some(mut memory) = self.memory.take() {
             if !self.scanner.allows_packed {
                 // The feature level may allow no packing. Only what exceeds the budget is packed, which gives writes no room.
-                let room_bytes = memory.budget_bytes / (COLD_ROOM_DIVISOR - 1);
-                memory.budget_bytes = memory.budget_bytes.saturating_add(room_bytes);
+                memory.begin_bytes = memory.budget_bytes;
             }
             state.note_memory(memory);
         }

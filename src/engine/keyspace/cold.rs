@@ -9,21 +9,22 @@ use super::record::Record;
 use super::revision::Revision;
 use super::state::HISTORY_STEPS;
 use super::steps::Steps;
-use crate::base::limits::{
-    COLD_LAG_DIVISOR, COLD_ROOM_DIVISOR, COLD_WAIT_DIVISOR, ENTRY_SIZE_BYTES_MAX,
-};
 
 /// Untried bytes for each key below which a pass would take more time for the keys than for the values.
 const PASS_BYTES_PER_KEY: u64 = 16;
 /// A pass that is split in two has at least one revision for this many keys.
 const PASS_KEYS_PER_REVISION: i64 = 4;
 
-/// Memory of a process at one moment.
+/// Memory of a process at one moment, and the thresholds of its budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryUse {
     /// Memory that counts towards the budget, with the keyspace.
     pub used_bytes: u64,
     pub budget_bytes: u64,
+    /// Used memory at which packing begins, takes most of each turn, and holds up writes.
+    pub begin_bytes: u64,
+    pub lag_bytes: u64,
+    pub wait_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -91,15 +92,11 @@ impl Keyspace {
     /// Takes a measurement, by which cold values are packed from now on. The feature level must allow that.
     pub fn note_memory(&mut self, memory: MemoryUse) {
         let (stored_bytes, unripe) = (self.versions_stored_bytes(), self.first_unripe());
-        let budget = memory.budget_bytes;
-        let full_bytes = budget.saturating_sub(memory.used_bytes.saturating_sub(stored_bytes));
+        let other_bytes = memory.used_bytes.saturating_sub(stored_bytes);
         let cold = &mut self.packing.cold;
-        [cold.begin_bytes, cold.lag_bytes, cold.wait_bytes] = [
-            budget / COLD_ROOM_DIVISOR,
-            budget / COLD_LAG_DIVISOR,
-            (budget / COLD_WAIT_DIVISOR).min(ENTRY_SIZE_BYTES_MAX),
-        ]
-        .map(|room| full_bytes.saturating_sub(room));
+        [cold.begin_bytes, cold.lag_bytes, cold.wait_bytes] =
+            [memory.begin_bytes, memory.lag_bytes, memory.wait_bytes]
+                .map(|used_bytes| used_bytes.saturating_sub(other_bytes));
         if self.packing.untried_bytes == 0 {
             (cold.next, cold.pass) = (cold.next.max(unripe), None);
         }

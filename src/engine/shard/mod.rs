@@ -43,6 +43,7 @@ use self::group::delays::Delays;
 pub use self::group::leaderless::LeaderLoss;
 use self::memory::Memory;
 pub use self::memory::heap::{HeapEffects, HeapUsage};
+pub use self::memory::thresholds::Thresholds;
 use self::requests::Requests;
 pub use self::requests::bulk_writes::BulkLimits;
 pub use self::requests::deadlines::request_time_max;

@@ -34,8 +34,9 @@ impl Shard {
     #[must_use]
     pub fn has_pressing_work(&self) -> bool {
         let state = &self.state;
-        let can_wait =
-            state.heap.has_pass() && !state.holds_writes() && !state.keyspace.holds_compacted();
+        let can_wait = state.heap.has_pass()
+            && self.memory_wait().is_none()
+            && !state.keyspace.holds_compacted();
         let packing_can_wait = state.keyspace.has_packing() && !state.keyspace.packing_lags();
         !self.is_fenced()
             && (self.has_awaited_work()

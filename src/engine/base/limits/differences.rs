@@ -28,12 +28,6 @@ pub const PACKING_BATCH_BYTES: u64 = 256 << 10;
 /// Bytes of superseded versions above which packing takes most of each turn from the writes.
 pub const PACKING_WAITING_BYTES_MAX: u64 = 8 << 20;
 
-/// Divisor for the part of the memory budget that is left when the packing of cold values begins.
-pub const COLD_ROOM_DIVISOR: u64 = 4;
-/// Divisor for the part that is left when it takes most of each turn from the writes.
-pub const COLD_LAG_DIVISOR: u64 = 8;
-/// Divisor for the part that is left when writes wait for it. That part is at most one entry.
-pub const COLD_WAIT_DIVISOR: u64 = 32;
 /// Largest value that is given up untried after misses of its kind. zstd passes over larger random values quickly.
 pub const SKIPPED_VALUE_BYTES_MAX: usize = 16 << 10;
 /// Bytes of large values that a restore, an import or a salvage leaves plain. So a small store reads at full speed.

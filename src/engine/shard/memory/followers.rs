@@ -12,6 +12,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::thresholds::Thresholds;
 use crate::base::planted::Defect;
 use crate::base::{Instant, MemberId};
 use crate::raft::{Role, majority_size, majority_value};
@@ -20,12 +21,6 @@ use crate::shard::event::{MemoryReport, Notice, PeerMessage};
 
 /// Time after which a report is repeated, because it may be lost.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(2);
-/// Divisor for the part of the budget by which a capacity must change to be reported at once.
-const CHANGE_DIVISOR: u64 = 256;
-/// Divisor for the part of its budget that a leader has left when it hands over. A hand-over must also gain that much.
-const MARGIN_DIVISOR: u64 = 16;
-/// Divisor for the part of its budget that a smaller member must have left for leadership to return.
-const RETURN_DIVISOR: u64 = 4;
 /// Longest time for which a full member holds writes after its election, until it knows a successor.
 const FIRST_REPORTS_WAIT: Duration = Duration::from_millis(250);
 /// Shortest time between two attempts of a leader to hand over. Writes wait during each.
@@ -60,7 +55,7 @@ impl Budgets {
 
 impl MemoryReport {
     fn margin_bytes(self) -> u64 {
-        self.budget_bytes / MARGIN_DIVISOR
+        Thresholds::of(self.budget_bytes).hand_over_bytes
     }
 
     fn is_larger_than(self, other: MemoryReport) -> bool {
@@ -131,7 +126,7 @@ impl Shard {
         let reports = &self.memory.followers.reports;
         reports.get(&id).is_some_and(|&report| {
             let needed_bytes =
-                self.state.keyspace.size_bytes() + report.budget_bytes / RETURN_DIVISOR;
+                self.state.keyspace.size_bytes() + Thresholds::of(report.budget_bytes).return_bytes;
             let mut all = reports.values().copied().chain([self.own_report()]);
             report.capacity_bytes < needed_bytes && all.any(|other| other.is_larger_than(report))
         })
@@ -151,7 +146,7 @@ impl Shard {
             now.since(at) < REPEAT_INTERVAL
                 && sent.may_lead == report.may_lead
                 && sent.capacity_bytes.abs_diff(report.capacity_bytes)
-                    <= report.budget_bytes / CHANGE_DIVISOR
+                    <= self.thresholds().report_bytes
         });
         if !is_known {
             self.memory.followers.sent = Some((report, now));

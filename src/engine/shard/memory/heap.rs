@@ -6,15 +6,14 @@
 //! Shards may share slabs, so all figures are those of the process, and every shard runs a pass. A pass needs a new cause,
 //! because some holes are not the keyspace's.
 
+use super::thresholds::Thresholds;
 use crate::base::Instant;
 use crate::base::limits::{
-    HEAP_GROWTH_BYTES_MIN, HEAP_LASTING_DIVISOR, HEAP_LASTING_TIME, HEAP_ROOM_DIVISOR,
-    HEAP_WASTE_BYTES_MIN, HEAP_WASTE_DIVISOR,
+    HEAP_LASTING_DIVISOR, HEAP_LASTING_TIME, HEAP_ROOM_DIVISOR, HEAP_WASTE_BYTES_MIN,
 };
 use crate::keyspace::Keyspace;
 use crate::keyspace::relocate::Relocation;
 use crate::keyspace::steps::Steps;
-use crate::raft::Role;
 use crate::shard::Shard;
 
 /// Measurement of the process's heap.
@@ -70,7 +69,8 @@ impl Heap {
         self.usage = usage;
         // A follower may exceed its budget. No pass helps against that.
         let budget = budget_bytes.max(usage.used_bytes);
-        let limit = (budget / HEAP_WASTE_DIVISOR).max(HEAP_WASTE_BYTES_MIN);
+        let thresholds = Thresholds::of(budget);
+        let limit = thresholds.waste_bytes;
         let lasting = (usage.used_bytes / HEAP_LASTING_DIVISOR).clamp(HEAP_WASTE_BYTES_MIN, limit);
 
         self.hole_bytes_min = self.hole_bytes_min.min(usage.hole_bytes);
@@ -87,8 +87,7 @@ impl Heap {
 
         let occupied = usage.used_bytes + usage.hole_bytes;
         let room = budget.saturating_add(2 * limit).saturating_sub(occupied);
-        let growth_min = HEAP_GROWTH_BYTES_MIN.min(budget / HEAP_WASTE_DIVISOR + 1);
-        let growth = (room / HEAP_ROOM_DIVISOR).max(growth_min);
+        let growth = (room / HEAP_ROOM_DIVISOR).max(thresholds.growth_bytes);
         self.written_bytes_max =
             (self.has_pass() || usage.has_other_pass).then(|| written_bytes(keyspace) + growth);
 
@@ -127,12 +126,6 @@ impl Heap {
 }
 
 impl Shard {
-    /// Returns whether applies wait for memory. A leader holds only new writes, because renewals wait for its applies.
-    #[inline]
-    pub(in crate::shard) fn holds_applies(&self) -> bool {
-        self.state.holds_writes() && self.raft.role() != Role::Leader
-    }
-
     /// Takes a measurement of the heap, right before a tick. While any shard has a pass, each tick needs one.
     pub fn heap_measured(&mut self, usage: HeapUsage, now: Instant) -> HeapEffects {
         if self.is_fenced() {

@@ -10,20 +10,19 @@
 
 mod followers;
 pub(super) mod heap;
+pub(super) mod thresholds;
 
 use std::time::Duration;
 
 use self::followers::Budgets;
+use self::thresholds::Thresholds;
 use crate::base::Instant;
-use crate::base::limits::{
-    RECLAIM_HEADROOM_DIVISOR, SNAPSHOT_RETAINED_DIVISOR, SPACE_WARNING_PERCENT,
-};
+use crate::base::limits::{RECLAIM_HEADROOM_DIVISOR, SPACE_WARNING_PERCENT};
 use crate::keyspace::Keyspace;
-use crate::keyspace::cold::MemoryUse;
 use crate::raft::Role;
-use crate::shard::Shard;
 use crate::shard::cluster::ClusterChange;
 use crate::shard::event::{Alarm, AlarmKind, Notice, Refusal};
+use crate::shard::{Shard, WriteWait};
 
 /// Shortest time between two reports of the same kind.
 const REPORT_INTERVAL: Duration = Duration::from_mins(1);
@@ -33,9 +32,6 @@ const WARNING_INTERVAL: Duration = Duration::from_mins(10);
 
 /// Shortest time for which the alarm shows a rejected write, so that a probe sees it.
 const ALARM_TIME: Duration = Duration::from_secs(10);
-
-/// Divisor for the part of the budget by which a deletion may exceed it. The default budget leaves twice that free.
-const DELETION_HEADROOM_DIVISOR: u64 = 6;
 
 /// Memory of the process, and the writes that were rejected for it.
 #[derive(Debug, Default)]
@@ -80,6 +76,30 @@ impl Memory {
 }
 
 impl Shard {
+    #[inline]
+    pub(in crate::shard) fn thresholds(&self) -> Thresholds {
+        Thresholds::of(self.settings.memory_budget_bytes)
+    }
+
+    /// Returns the reason why the keyspace must not grow now.
+    #[inline]
+    pub(in crate::shard) fn memory_wait(&self) -> Option<WriteWait> {
+        let state = &self.state;
+        if state.awaits_snapshots {
+            Some(WriteWait::Snapshot)
+        } else if state.heap.holds_writes(&state.keyspace) {
+            Some(WriteWait::Defragmentation)
+        } else {
+            (state.keyspace.awaits_packing()).then_some(WriteWait::Packing)
+        }
+    }
+
+    /// Returns whether applies wait for memory. A leader holds only new writes, because renewals wait for its applies.
+    #[inline]
+    pub(in crate::shard) fn holds_applies(&self) -> bool {
+        self.memory_wait().is_some() && self.raft.role() != Role::Leader
+    }
+
     /// Changes the memory budget, and the limits of checkpoints that depend on it.
     pub fn set_memory_budget(&mut self, budget_bytes: u64, log_bytes_max: u64) {
         self.settings.memory_budget_bytes = budget_bytes;
@@ -91,7 +111,7 @@ impl Shard {
     /// of a full member.
     pub(in crate::shard) fn memory_used_bytes(&self) -> u64 {
         let (memory, keyspace) = (&self.memory, &self.state.keyspace);
-        let headroom = self.settings.memory_budget_bytes / DELETION_HEADROOM_DIVISOR;
+        let headroom = self.thresholds().deletion_bytes;
         let reserved = keyspace.deletion_bytes().saturating_sub(headroom);
         let stored = keyspace.stored_bytes();
         stored.max(memory.allocated_bytes(keyspace) + reserved)
@@ -115,10 +135,7 @@ impl Shard {
     pub(in crate::shard) fn plan_packing(&mut self) {
         self.measure_for_reader();
         if self.state.may_pack() {
-            let memory = MemoryUse {
-                used_bytes: self.memory_used_bytes(),
-                budget_bytes: self.settings.memory_budget_bytes,
-            };
+            let memory = self.thresholds().with_use(self.memory_used_bytes());
             let keyspace = &mut self.state.keyspace;
             keyspace.allow_packing();
             keyspace.limit_plain(self.settings.plain_bytes_max);
@@ -138,13 +155,9 @@ impl Shard {
         let shard_count = self.settings.prefixes.shard_count() as u64;
         let free_bytes = budget_bytes.saturating_sub(used_bytes);
         self.storage.log.fit_recent(free_bytes / shard_count);
-        let is_well_below =
-            |bytes: u64, limit: u64| bytes < limit - limit / RECLAIM_HEADROOM_DIVISOR;
-        let has_room = is_well_below(used_bytes, budget_bytes)
-            && is_well_below(
-                keyspace.size_bytes(),
-                self.memory.followers.majority_bytes(),
-            );
+        let majority_bytes = self.memory.followers.majority_bytes();
+        let has_room = used_bytes < self.thresholds().relieved_bytes
+            && keyspace.size_bytes() < Thresholds::of(majority_bytes).relieved_bytes;
         let is_leader = self.raft.role() == Role::Leader;
         self.memory
             .exhausted_at
@@ -242,19 +255,20 @@ impl Shard {
     /// snapshots after a short wait.
     #[cold]
     pub(in crate::shard) fn limit_snapshots(&mut self, now: Instant) {
-        let budget_bytes = self.settings.memory_budget_bytes;
-        let allowed_bytes = budget_bytes / SNAPSHOT_RETAINED_DIVISOR;
+        let thresholds = self.thresholds();
         let used_bytes = self.memory_used_bytes() + self.state.keyspace.retained_bytes();
         // The member's other shards take these versions for data, so they must be freed before the budget is reached.
         let has_siblings = !self.settings.prefixes.is_empty();
         // Under the alarm no write of this shard needs their memory.
-        let is_full = used_bytes >= budget_bytes - 2 * allowed_bytes
+        let is_full = used_bytes >= thresholds.snapshot_wait_bytes
             && (has_siblings || !self.state.cluster.in_force(AlarmKind::NoSpace));
         let since = self.memory.snapshot_wait_since;
         let waited = since.map_or(Duration::ZERO, |since| now.since(since));
         let state = &mut self.state;
-        state.awaits_snapshots =
-            is_full && state.keyspace.wait_for_snapshots(allowed_bytes, waited);
+        state.awaits_snapshots = is_full
+            && state
+                .keyspace
+                .wait_for_snapshots(thresholds.retained_bytes, waited);
         let has_writes = match self.raft.role() {
             Role::Leader => !self.requests.writes.is_empty(),
             _ => state.applier.has_work(),

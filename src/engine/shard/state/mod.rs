@@ -92,13 +92,6 @@ impl State {
         self.cluster.feature_level() >= Feature::Differences.level()
     }
 
-    #[inline]
-    pub(crate) fn holds_writes(&self) -> bool {
-        self.awaits_snapshots
-            || self.heap.holds_writes(&self.keyspace)
-            || self.keyspace.awaits_packing()
-    }
-
     /// Shows everything up to `index` to readers.
     pub(crate) fn commit(&mut self, index: Index) {
         self.keyspace.commit(index);

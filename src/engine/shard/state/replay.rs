@@ -14,12 +14,12 @@ use crate::checkpoint::{Restored, Source};
 use crate::frame::{self, AccessError, Record, RecordHeader, Records};
 use crate::keyspace::Keyspace;
 use crate::keyspace::auth::AuthTable;
-use crate::keyspace::cold::MemoryUse;
 use crate::keyspace::difference::saved_bytes;
 use crate::keyspace::steps::Steps;
 use crate::raft::{LogTerms, Membership, Position};
 use crate::shard::event::UnknownRow;
 use crate::shard::memory::heap::{HeapEffects, HeapUsage};
+use crate::shard::memory::thresholds::Thresholds;
 use crate::shard::storage::checkpoints::CheckpointSummary;
 use crate::wal;
 
@@ -348,10 +348,8 @@ impl Replayer {
             .measured(usage, &state.keyspace, budget_bytes, now);
         state.reclaiming |= effects.has_pass;
         if state.may_pack() {
-            state.keyspace.note_memory(MemoryUse {
-                used_bytes: usage.used_bytes,
-                budget_bytes,
-            });
+            let memory = Thresholds::of(budget_bytes).with_use(usage.used_bytes);
+            state.keyspace.note_memory(memory);
         }
         effects
     }

@@ -40,8 +40,14 @@ pub enum WriteWait {
     Announcement,
     /// Writes gather to share the next commit.
     Round,
-    /// Writes would outrun the defragmentation of the heap, or need memory that snapshots retain or packing may free.
-    Heap,
+    /// Writes need the memory that a snapshot keeps.
+    Snapshot,
+    /// Writes would outrun the defragmentation of the heap.
+    Defragmentation,
+    /// The budget is nearly exhausted, and packing has values to try.
+    Packing,
+    /// The budget is nearly exhausted, and a commit may give packing further values.
+    UnripeValues,
     /// An earlier write or entry needs another slice.
     Earlier,
 }
@@ -49,7 +55,15 @@ pub enum WriteWait {
 impl WriteWait {
     /// Returns whether the shard's own writes wait too, such as the end of a lease.
     pub(in crate::shard) fn stops_own_work(self) -> bool {
-        !matches!(self, Self::Round | Self::Heap | Self::Earlier)
+        !matches!(
+            self,
+            Self::Round
+                | Self::Snapshot
+                | Self::Defragmentation
+                | Self::Packing
+                | Self::UnripeValues
+                | Self::Earlier
+        )
     }
 }
 
@@ -89,8 +103,10 @@ impl Shard {
             WriteWait::Announcement
         } else if requests.rounds.is_holding {
             WriteWait::Round
-        } else if self.state.holds_writes() || self.state.keyspace.awaits_ripe_values() {
-            WriteWait::Heap
+        } else if let Some(wait) = self.memory_wait() {
+            wait
+        } else if self.state.keyspace.awaits_ripe_values() {
+            WriteWait::UnripeValues
         } else if requests.job.is_some() || self.state.applier.has_work() {
             WriteWait::Earlier
         } else {

@@ -4,12 +4,12 @@ use std::ops::ControlFlow;
 
 use kontiki_engine::base::limits::OFFLINE_PLAIN_BYTES_MAX;
 use kontiki_engine::checkpoint::Reader;
-use kontiki_engine::keyspace::cold::MemoryUse;
 use kontiki_engine::keyspace::live::LiveValues;
 use kontiki_engine::keyspace::revision::Revision;
 use kontiki_engine::keyspace::snapshot_scan::SnapshotScan;
 use kontiki_engine::keyspace::state::{StateBuilder, StateVersion, StateWalk};
 use kontiki_engine::keyspace::steps::Steps;
+use kontiki_engine::shard::Thresholds;
 
 use crate::checkpoints::{CLUSTER, Checkpointed, SHARD};
 use crate::differences::{Trio, put, random};
@@ -42,10 +42,8 @@ fn compact(rig: &mut Rig) {
 
 /// Sets a budget of which the keyspace may take `stored_bytes` before it packs.
 fn allow(rig: &mut Rig, stored_bytes: u64) {
-    rig.keyspace.note_memory(MemoryUse {
-        used_bytes: rig.keyspace.stored_bytes(),
-        budget_bytes: stored_bytes / 3 * 4,
-    });
+    let memory = Thresholds::of(stored_bytes / 3 * 4).with_use(rig.keyspace.stored_bytes());
+    rig.keyspace.note_memory(memory);
 }
 
 /// Packs until about `count` documents' worth of memory is free.
@@ -154,10 +152,7 @@ fn load_within_a_budget() {
         let mut checkpoint = Checkpointed::begin_with(&mut trio.follower, has_packed);
         while !checkpoint.run(&mut trio.follower, 100) {}
         let mut reader = Reader::new(CLUSTER, SHARD);
-        reader.note_memory(MemoryUse {
-            used_bytes: budget_bytes / 4,
-            budget_bytes,
-        });
+        reader.note_memory(Thresholds::of(budget_bytes).with_use(budget_bytes / 4));
         for block in &checkpoint.blocks {
             while reader.pack(&mut Steps::new(5)) {}
             reader.push(&block.bytes).expect("a valid block");

@@ -91,10 +91,8 @@ impl Shard {
     fn memory_without_keyspace(&self) -> MemoryUse {
         let keyspace = &self.state.keyspace;
         let used_bytes = self.memory.allocated_bytes(keyspace);
-        MemoryUse {
-            used_bytes: used_bytes.saturating_sub(keyspace.stored_bytes()),
-            budget_bytes: self.settings.memory_budget_bytes,
-        }
+        self.thresholds()
+            .with_use(used_bytes.saturating_sub(keyspace.stored_bytes()))
     }
 
     /// Drops the old keys, once no entry is left to apply to them.
