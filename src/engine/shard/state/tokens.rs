@@ -15,8 +15,8 @@ use crate::keyspace::auth::{Change, Principal, Proof, TokenDigest};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tokens {
     known: BTreeMap<TokenDigest, Token>,
-    /// Tokens of each user, by the number of their login.
-    of_users: BTreeMap<Arc<str>, BTreeMap<u64, TokenDigest>>,
+    /// Tokens of each user, by [`Token::place`]: the one that was unused for longest comes first.
+    of_users: BTreeMap<Arc<str>, BTreeSet<(u64, TokenDigest)>>,
     /// These users by their number of tokens. The last one loses a token if there are too many.
     counts: BTreeSet<(usize, Arc<str>)>,
     logins: u64,
@@ -29,7 +29,8 @@ pub(crate) struct Tokens {
 #[derive(Clone, Debug)]
 struct Token {
     user: Principal,
-    login: u64,
+    /// Number of logins at its last use.
+    place: u64,
     used: Instant,
 }
 
@@ -56,12 +57,12 @@ impl Tokens {
     pub(crate) fn insert(&mut self, token: TokenDigest, mut user: Principal) {
         self.remove(token);
         self.logins += 1;
-        let (login, used) = (self.logins, self.now);
-        user.name = self.change_tokens(&user.name, |tokens| tokens.insert(login, token));
-        self.known.insert(token, Token { user, login, used });
+        let (place, used) = (self.logins, self.now);
+        user.name = self.change_tokens(&user.name, |tokens| tokens.insert((place, token)));
+        self.known.insert(token, Token { user, place, used });
         if self.known.len() > AUTH_TOKENS_MAX
             && let Some((_, name)) = self.counts.last()
-            && let Some((_, &oldest)) = self.of_users[name].first_key_value()
+            && let Some(&(_, oldest)) = self.of_users[name].first()
         {
             self.remove(oldest);
         }
@@ -76,9 +77,14 @@ impl Tokens {
 
     /// Returns the user of a token that was used within `ttl`, and notes the use.
     pub(crate) fn use_token(&mut self, token: TokenDigest, ttl: Duration) -> Option<Principal> {
-        let Token { user, used, .. } = self.known.get_mut(&token)?;
+        let Token { user, place, used } = self.known.get_mut(&token)?;
         (self.now.since(*used) <= ttl).then(|| {
             *used = self.now;
+            if *place != self.logins {
+                let tokens = self.of_users.get_mut(&user.name).expect("it has a token");
+                tokens.remove(&(std::mem::replace(place, self.logins), token));
+                tokens.insert((self.logins, token));
+            }
             user.clone()
         })
     }
@@ -98,8 +104,8 @@ impl Tokens {
     }
 
     fn remove(&mut self, token: TokenDigest) {
-        if let Some(Token { user, login, .. }) = self.known.remove(&token) {
-            self.change_tokens(&user.name, |tokens| tokens.remove(&login));
+        if let Some(Token { user, place, .. }) = self.known.remove(&token) {
+            self.change_tokens(&user.name, |tokens| tokens.remove(&(place, token)));
         }
     }
 
@@ -107,10 +113,10 @@ impl Tokens {
     fn change_tokens<T>(
         &mut self,
         name: &Arc<str>,
-        change: impl FnOnce(&mut BTreeMap<u64, TokenDigest>) -> T,
+        change: impl FnOnce(&mut BTreeSet<(u64, TokenDigest)>) -> T,
     ) -> Arc<str> {
         let found = self.of_users.remove_entry(name);
-        let (name, mut tokens) = found.unwrap_or_else(|| (Arc::clone(name), BTreeMap::new()));
+        let (name, mut tokens) = found.unwrap_or_else(|| (Arc::clone(name), BTreeSet::new()));
         self.counts.remove(&(tokens.len(), Arc::clone(&name)));
         change(&mut tokens);
         if !tokens.is_empty() {
@@ -162,5 +168,26 @@ mod tests {
             let user = tokens.use_token(token(number), Duration::MAX);
             assert_eq!(user.is_some(), is_valid, "{number}");
         }
+    }
+
+    /// Goal: a flood of logins ends unused tokens, and not the oldest one of that user, which a client keeps using.
+    #[test]
+    fn flood_spares_a_token_in_use() {
+        let mut tokens = Tokens::default();
+        let token = |number: usize| TokenDigest::of(&number.to_le_bytes());
+        for number in 0..=AUTH_TOKENS_MAX + 1_000 {
+            tokens.apply(&Change::Login {
+                user: "ann".into(),
+                token: token(number),
+                revision: 1,
+            });
+            if number % 1_000 == 0 {
+                let user = tokens.use_token(token(0), Duration::MAX);
+                assert!(user.is_some(), "{number}");
+            }
+        }
+        assert_eq!(tokens.known.len(), AUTH_TOKENS_MAX);
+        assert!(tokens.use_token(token(0), Duration::MAX).is_some());
+        assert!(tokens.use_token(token(1), Duration::MAX).is_none());
     }
 }
