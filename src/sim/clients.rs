@@ -203,7 +203,11 @@ impl Cluster {
         };
         let revision = answer.header.revision;
         self.siblings.note_lease(asked.lease, &answer.result);
-        self.statistics.no_space += u64::from(matches!(answer.result, Err(Refusal::NoSpace)));
+        if matches!(answer.result, Err(Refusal::NoSpace)) {
+            self.statistics.no_space += 1;
+            self.check_no_space()?;
+        }
+        self.read_slowly(&answer.result);
         self.answered_while_rolling(operation, &asked, &answer.result)?;
         let kind = kind_of(&answer.result);
         self.line(

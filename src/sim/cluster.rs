@@ -5,7 +5,7 @@
 //! faults; in the calm that follows, the cluster must serve again. Then lasting faults test the members that stay
 //! connected, and at the end all members must agree.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use kontiki_engine::base::limits::SIM_MEMBERS_MAX;
@@ -13,7 +13,7 @@ use kontiki_engine::base::{FeatureLevel, Incarnation, MemberId, ShardId};
 use kontiki_engine::keyspace::request::KeyRange;
 use kontiki_engine::shard::FirstState;
 use kontiki_engine::shard::event::{
-    Answer, CheckpointRead, ClientRequest, Effects, Event, KnownMembers, LogRead,
+    Answer, CheckpointRead, ClientRequest, Effects, Event, KnownMembers, LogRead, Refusal, Response,
 };
 use kontiki_engine::shard::peer_queue::Path;
 use kontiki_engine::wal::SegmentSequence;
@@ -188,6 +188,8 @@ pub(super) struct Cluster {
     pub(super) everything: KeyRange,
     /// Requests without a response, by number.
     pub(super) asked: BTreeMap<u32, Asked>,
+    /// Responses that slow clients still hold, the newest first.
+    pub(super) unread: VecDeque<Result<Response, Refusal>>,
     pub(super) pledges: Pledges,
     /// Member that the last fault struck.
     pub(super) last_victim: Option<usize>,
@@ -264,6 +266,7 @@ impl Cluster {
             lasting: Lasting::default(),
             sessions: Sessions::new(),
             asked: BTreeMap::new(),
+            unread: VecDeque::new(),
             pledges: Pledges::default(),
             last_victim: None,
             effects: Effects::default(),

@@ -94,18 +94,14 @@ fn follower_with_a_corrupt_base_is_rebuilt() {
     cluster.await_agreement();
 }
 
-/// Goal: a leader with a corrupt base logs the whole value, and no member stops.
+/// Goal: a leader with a corrupt base stops, instead of serving that version.
 #[test]
-fn leader_with_a_corrupt_base_logs_the_value() {
+#[should_panic(expected = "checksum mismatch in the value of revision")]
+fn leader_with_a_corrupt_base_stops() {
     let mut cluster = without_checkpoints();
     let leader = cluster.begin_document();
     cluster.corrupt_document(leader);
-    for differences in [0, 1] {
-        cluster.edit(leader);
-        assert_eq!(cluster.statistics.differences, differences);
-    }
-    cluster.await_agreement();
-    assert_eq!(cluster.statistics.crashes, 0);
+    cluster.edit(leader);
 }
 
 /// Goal: tiny differences make checkpoints due by the size of their values, so a restart rebuilds only a few of them.

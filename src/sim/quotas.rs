@@ -3,11 +3,16 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kontiki_engine::base::limits::{DIFFERENCE_VALUE_BYTES_MIN, RECLAIM_HEADROOM_DIVISOR};
+use kontiki_engine::base::limits::{
+    ANSWER_VALUE_SHARED_BYTES_MIN, DIFFERENCE_VALUE_BYTES_MIN, RECLAIM_HEADROOM_DIVISOR,
+};
 use kontiki_engine::keyspace::request::{DeleteRangeRequest, PutRequest};
 use kontiki_engine::raft::majority_value;
 use kontiki_engine::shard::HeapUsage;
-use kontiki_engine::shard::event::{AlarmKind, AlarmRequest, Request, WriteRequest};
+use kontiki_engine::shard::event::{
+    AlarmKind, AlarmRequest, Refusal, Request, Response, WriteRequest,
+};
+use kontiki_engine::shard::size::answer_bytes;
 
 use super::checker::history::{TEXT_ALPHABET, value_of};
 use super::checker::{Promise, Verdict, Violation, broken};
@@ -28,6 +33,8 @@ const LEADER_CHANGE_TIMEOUTS: u32 = 5;
 const FILLER_PREFIX: &str = "f";
 /// Mean number of the runbook's looks between two puts that are expected to fail.
 const LOOKS_PER_PUT: u64 = 25;
+/// Large responses that slow clients keep at a time.
+const UNREAD_RESPONSES: usize = 8;
 /// Holes that leave writes no room under any budget.
 const HOLE_BYTES: u64 = 1 << 62;
 
@@ -62,17 +69,45 @@ impl Limit {
 }
 
 impl Process {
-    /// Returns the measured memory: the keys, and a rest that varies up to three eighths of a small budget.
+    /// Returns the measured memory: the keys, what readers keep, and a rest that varies up to three eighths of a small budget.
     pub(super) fn memory_used_bytes(&self, now: Moment) -> u64 {
         let eighths = now.since(Moment(0)).as_secs() / 2 % 4;
         self.setup.limit.map_or(0, |limit| {
             let keyspace = self.shard.keyspace();
-            keyspace.stored_bytes() + keyspace.retained_bytes() + limit.bytes * eighths / 8
+            keyspace.stored_bytes() + keyspace.reader_bytes() + limit.bytes * eighths / 8
         })
     }
 }
 
 impl Cluster {
+    /// Lets a slow client keep a response, and with it versions that the member may drop.
+    pub(super) fn read_slowly(&mut self, result: &Result<Response, Refusal>) {
+        if answer_bytes(result) >= ANSWER_VALUE_SHARED_BYTES_MIN as u64 {
+            self.unread.push_front(result.clone());
+            self.unread.truncate(UNREAD_RESPONSES);
+        }
+    }
+
+    /// Checks that a leader which rejects writes for space counts no memory that only readers keep.
+    pub(super) fn check_no_space(&self) -> Verdict {
+        let leader = self.first_leader();
+        let process = leader.and_then(|leader| self.members[leader].process.as_ref());
+        let Some((shard, limit)) = process.and_then(|it| Some((&it.shard, it.setup.limit?))) else {
+            return Ok(());
+        };
+        let (keyspace, used_bytes) = (shard.keyspace(), shard.figures().memory_used_bytes);
+        let own_bytes = keyspace.stored_bytes() + keyspace.deletion_bytes() + limit.bytes * 3 / 8;
+        if used_bytes > own_bytes {
+            return Err(broken(
+                Promise::WithinLimit,
+                format_args!(
+                    "a write is rejected for {used_bytes} bytes of memory, and the leader has at most {own_bytes} without readers"
+                ),
+            ));
+        }
+        Ok(())
+    }
+
     /// Gives a member with a limit many holes in every third quarter of a second. Members differ in these times, so a
     /// defragmentation that changes any state makes them diverge.
     pub(super) fn measure_heap(&mut self, number: usize, used_bytes: u64) {

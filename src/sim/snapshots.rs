@@ -10,7 +10,6 @@ use std::time::Duration;
 use kontiki_engine::base::LeaseId;
 use kontiki_engine::base::limits::BACKUPS_MAX;
 use kontiki_engine::keyspace::auth::AuthTable;
-use kontiki_engine::keyspace::codec::Codec;
 use kontiki_engine::keyspace::leases::StoredLease;
 use kontiki_engine::keyspace::revision::Revision;
 use kontiki_engine::keyspace::state::StateVersion;
@@ -143,7 +142,11 @@ impl Cluster {
         };
         match (answer.result.clone(), &mut client.reading) {
             (Ok(Response::Snapshot(source)), None) if source.scope.handle.ended().is_none() => {
-                source.scope.handle.note_stall(dice.below(4) == 0);
+                match dice.below(4) {
+                    0 => source.scope.handle.note_stall(true),
+                    1 => source.scope.handle.note_reading_ahead(),
+                    _ => {}
+                }
                 let mut reading = Reading {
                     expected: Content::at_once(&process.shard, &source),
                     found: Content::default(),
@@ -181,9 +184,8 @@ impl Reading {
         };
         self.source.scan = scan;
         self.found.leases.extend(batch.leases);
-        let codec = Codec::default();
         for held in &batch.versions {
-            held.show(&codec, |version| self.found.add(version));
+            held.show(|version| self.found.add(version));
         }
         if !self.source.scan.is_done() {
             return false;
@@ -244,9 +246,8 @@ impl Content {
             let batch;
             (batch, scan) = leg.expect("enough steps").expect("nothing ends the scan");
             content.leases.extend(&batch.leases);
-            let codec = Codec::default();
             for held in batch.kept.iter().chain(&batch.changes) {
-                held.show(&codec, |version| content.add(version));
+                held.show(|version| content.add(version));
             }
         }
         content

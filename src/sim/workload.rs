@@ -205,7 +205,8 @@ impl Workload {
         let held = model
             .key_at(key, model.revision())
             .unwrap_or_default()
-            .value;
+            .value
+            .expand();
         let is_edited = match held.len() {
             size if DOCUMENT_BYTES.contains(&size) => self.dice.below(10) != 0,
             size => size >= DOCUMENT_BYTES.end && self.dice.below(4) == 0,
@@ -363,7 +364,7 @@ impl Workload {
             0 => CompareTarget::Version(held.version),
             1 => CompareTarget::CreateRevision(held.create_revision),
             2 => CompareTarget::ModRevision(held.mod_revision),
-            _ => CompareTarget::Value(held.value),
+            _ => CompareTarget::Value(held.value.expand()),
         };
         let result = match self.dice.below(8) {
             0 => CompareResult::NotEqual,

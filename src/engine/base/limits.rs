@@ -275,8 +275,10 @@ const _: () = assert!(
 pub const SNAPSHOT_BLOB_BYTES: usize = 32 * KIB as usize;
 /// Part of a snapshot that a thread encodes at a time. Soft by one value.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 16 * SNAPSHOT_BLOB_BYTES;
-/// Sum of the times for which writes wait for the memory that one snapshot retains.
+/// Sum of the times for which writes wait for a snapshot that waits for its client.
 pub const SNAPSHOT_WRITE_WAIT_MAX: Duration = Duration::from_secs(1);
+/// Longest time for which writes wait without a break for a snapshot that reads ahead. Below the usual deadline of 5 s.
+pub const SNAPSHOT_AHEAD_WAIT_MAX: Duration = Duration::from_secs(3);
 /// Snapshots and hashes that a member computes at a time.
 pub const BACKUPS_MAX: usize = 4;
 /// Least memory in which a snapshot or a hash sorts versions, whatever the budget.

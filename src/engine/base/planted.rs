@@ -54,6 +54,8 @@ pub enum Defect {
     DeletedValueAsBase,
     /// The limit of uncommitted bytes counts differences, and not their values.
     StoredSizeCounted,
+    /// Versions that only readers keep count against the memory budget.
+    ReadersCounted,
     /// An entry of an older term is committed by counting.
     OlderTermCommitted,
     /// An entry is committed when the leader alone has it.
@@ -187,6 +189,7 @@ impl Defect {
         Defect::StoredBeforeIdentity,
         Defect::DeletedValueAsBase,
         Defect::StoredSizeCounted,
+        Defect::ReadersCounted,
         Defect::OlderTermCommitted,
         Defect::CommittedByOne,
         Defect::VoteBeforeSync,

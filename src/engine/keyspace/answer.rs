@@ -1,14 +1,15 @@
 //! Builds the keys and values of an answer, sharing memory where that is cheaper than copying.
 //!
-//! A large value is shared: the answer holds a reference, and no byte is copied. A small value and every
+//! A large or packed value is shared: the answer holds a reference, and no byte is copied. A small value and every
 //! key are copied into blocks that the whole answer shares: a reference of its own would cost each of them
 //! an allocation, freed on another core, which takes longer than copying a few hundred bytes.
 
 use bytes::{Bytes, BytesMut};
 
-use super::packed::Plain;
-use super::record::Record;
+use super::packed::Bases;
+use super::record::{Form, Record};
 use super::request::KeyValue;
+use super::value::Value;
 use crate::base::LeaseId;
 use crate::base::limits::ANSWER_VALUE_SHARED_BYTES_MIN;
 
@@ -38,18 +39,17 @@ pub(super) struct Packer {
 }
 
 impl Packer {
-    /// A version of a key, as one of many in an answer. `plain` is called only if the answer shows its value.
-    pub(super) fn pack<'a>(
+    /// Returns a version of a key, as one of many in an answer. `newer` gives the versions that follow it.
+    pub(super) fn pack<'a, I: Iterator<Item = &'a Record>>(
         &mut self,
         key: &[u8],
         record: &Record,
         parts: Parts,
-        plain: impl FnOnce() -> Plain<'a>,
+        newer: impl FnOnce() -> I,
     ) -> KeyValue {
-        let value = match parts.value.then(plain) {
-            None => Bytes::new(),
-            Some(plain) if is_shared(&plain) => plain.share_value(),
-            Some(plain) => self.copy(plain.value()),
+        let value = match parts.value {
+            true => shared(record, newer).unwrap_or_else(|| self.copy(record.stored()).into()),
+            false => Value::default(),
         };
         key_value(self.copy(key), value, record, parts)
     }
@@ -65,30 +65,41 @@ impl Packer {
     }
 }
 
-/// The only version of an answer.
-pub(super) fn single<'a>(
+/// Returns the only version of an answer.
+#[inline]
+pub(super) fn single<'a, I: Iterator<Item = &'a Record>>(
     key: Bytes,
     record: &Record,
     parts: Parts,
-    plain: impl FnOnce() -> Plain<'a>,
+    newer: impl FnOnce() -> I,
 ) -> KeyValue {
-    let value = parts.value.then(|| value(plain()));
+    let value = parts.value.then(|| value(record, newer));
     key_value(key, value.unwrap_or_default(), record, parts)
 }
 
-/// A value on its own.
-pub(super) fn value(plain: Plain<'_>) -> Bytes {
-    match is_shared(&plain) {
-        true => plain.share_value(),
-        false => Bytes::copy_from_slice(plain.value()),
+/// Returns a value on its own.
+#[inline]
+pub(super) fn value<'a, I: Iterator<Item = &'a Record>>(
+    record: &Record,
+    newer: impl FnOnce() -> I,
+) -> Value {
+    shared(record, newer).unwrap_or_else(|| Bytes::copy_from_slice(record.stored()).into())
+}
+
+/// Returns a handle of a value, unless it is small and plain.
+#[inline]
+fn shared<'a, I: Iterator<Item = &'a Record>>(
+    record: &Record,
+    newer: impl FnOnce() -> I,
+) -> Option<Value> {
+    match record.form() {
+        Form::Plain if record.stored().len() < ANSWER_VALUE_SHARED_BYTES_MIN => None,
+        Form::Plain => Some(record.newest_plain().share_value().into()),
+        Form::Alone | Form::Difference => Some(Value::packed(record, Bases::new(record, newer))),
     }
 }
 
-fn is_shared(plain: &Plain<'_>) -> bool {
-    plain.value().len() >= ANSWER_VALUE_SHARED_BYTES_MIN
-}
-
-fn key_value(key: Bytes, value: Bytes, record: &Record, parts: Parts) -> KeyValue {
+fn key_value(key: Bytes, value: Value, record: &Record, parts: Parts) -> KeyValue {
     KeyValue {
         key,
         create_revision: record.create(),
@@ -116,10 +127,10 @@ impl KeyValue {
         message_size([self.key.len(), self.value.len()], numbers)
     }
 
-    /// Returns the memory that it keeps allocated.
+    /// Returns the memory that it keeps allocated, or that it takes with its value expanded if that is more.
     #[must_use]
     pub fn held_bytes(&self) -> usize {
-        size_of::<KeyValue>() + self.key.len() + self.value.len()
+        size_of::<KeyValue>() + self.key.len() + self.value.len().max(self.value.kept_bytes())
     }
 }
 

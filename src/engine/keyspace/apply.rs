@@ -6,6 +6,7 @@
 //!
 //! If a difference does not give its value, the apply undoes its entry and never completes: see [`Keyspace::failed_index`].
 
+use std::iter;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
@@ -27,6 +28,7 @@ use super::steps::{DELETE_STEPS, PUT_STEPS, REBUILD_STEPS, Steps};
 use super::txn::{Script, Step};
 use super::versions::VersionsMut;
 use super::{Busy, Keyspace, Mark, TruncateJob, VERSION_OVERHEAD_BYTES, key_bytes, v2};
+use crate::base::limits::TXN_WHOLE_BYTES_MAX;
 use crate::base::planted::Defect;
 use crate::base::{Index, LeaseId};
 
@@ -85,6 +87,8 @@ pub struct ApplyJob {
     steps_done: usize,
     /// Changes made so far.
     sub: u32,
+    /// Memory of the responses to its reads that have a single key.
+    read_bytes: u32,
     active: Active,
     /// Answers of the transactions that are open, the outermost first.
     open: Vec<TxnResponse>,
@@ -150,6 +154,7 @@ impl ApplyJob {
             effects_done: 0,
             steps_done: 0,
             sub: 0,
+            read_bytes: 0,
             active: Active::None,
             open: Vec::new(),
             answer: None,
@@ -171,6 +176,7 @@ impl ApplyJob {
             effects_done: 0,
             steps_done: 0,
             sub: 0,
+            read_bytes: 0,
             active: Active::None,
             open: Vec::new(),
             answer: None,
@@ -245,13 +251,20 @@ impl ApplyJob {
                         } else {
                             self.revision()
                         };
-                        Box::new(Scan::new((**request).clone(), at))
+                        let mut scan = Box::new(Scan::new((**request).clone(), at));
+                        if self.read_bytes > TXN_WHOLE_BYTES_MAX {
+                            scan.limit_single_key();
+                        }
+                        scan
                     }
                 };
                 let Some(response) = scan.run(keyspace, steps) else {
                     self.active = Active::Range(scan);
                     return false;
                 };
+                if let [single] = &response.kvs[..] {
+                    self.read_bytes = self.read_bytes.saturating_add(single.held_bytes() as u32);
+                }
                 let revision = self.revision();
                 self.respond(ResponseOp::Range { revision, response });
             }
@@ -478,9 +491,8 @@ impl ApplyJob {
             if prev_kv && let Some(live) = newest.filter(|newest| newest.is_live()) {
                 steps.take_many(live.expand_steps());
                 let key = Bytes::copy_from_slice(key);
-                response.prev_kv = Some(Box::new(answer::single(key, live, Parts::ALL, || {
-                    live.newest_plain(&keyspace.codec)
-                })));
+                response.prev_kv =
+                    Some(Box::new(answer::single(key, live, Parts::ALL, iter::empty)));
             }
             let record = make(newest);
             digest.version(key, &record);
@@ -566,7 +578,6 @@ impl ApplyJob {
             reclaim,
             size_bytes,
             leases,
-            codec,
             ..
         } = keyspace;
         let Deletion {
@@ -585,11 +596,12 @@ impl ApplyJob {
                 steps.take_many(DELETE_STEPS - 1 + reclaim.charge());
                 if *prev_kv {
                     let newest = versions.newest();
-                    steps.take_many(newest.expand_steps());
-                    let plain = || newest.newest_plain(codec);
-                    response
-                        .prev_kvs
-                        .push(packer.pack(key.bytes(), newest, Parts::ALL, plain));
+                    response.prev_kvs.push(packer.pack(
+                        key.bytes(),
+                        newest,
+                        Parts::ALL,
+                        iter::empty,
+                    ));
                 }
                 let at = self.next_revision();
                 let record = Record::tombstone(at);

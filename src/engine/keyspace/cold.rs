@@ -5,7 +5,6 @@
 
 use super::Keyspace;
 use super::packing::Pass;
-use super::record::Record;
 use super::revision::Revision;
 use super::state::HISTORY_STEPS;
 use super::steps::Steps;
@@ -32,7 +31,7 @@ pub(super) struct Cold {
     /// Revision before which every value is tried or skipped.
     next: Revision,
     pass: Option<Pass>,
-    /// Whether a value was left plain because a snapshot may hold it.
+    /// Whether a value was left plain for a snapshot.
     pub(super) has_skipped: bool,
     /// Stored size of the versions at which packing begins.
     begin_bytes: u64,
@@ -67,14 +66,6 @@ impl Cold {
     pub(super) fn note_attempt(&mut self, size_bytes: u64, saved_bytes: u64) {
         self.tried_bytes += size_bytes;
         self.saved_bytes += saved_bytes;
-    }
-
-    /// Returns whether to try a value. A snapshot may hold it for long, and then a packed copy would only add memory.
-    pub(super) fn wants(&mut self, record: &Record, has_snapshots: bool) -> bool {
-        let is_untried = record.untried_bytes() > 0;
-        let is_held = is_untried && has_snapshots && record.is_shared();
-        self.has_skipped |= is_held;
-        is_untried && !is_held
     }
 
     /// Notes that a load has added a key after all others, with a value from before `floor`.
@@ -168,7 +159,7 @@ impl Keyspace {
 
     /// Tries the values of the history from a revision on. Returns the revision at which to continue.
     fn pack_changes(&mut self, from: Revision, steps: &mut Steps) -> Revision {
-        let (ripe, has_snapshots) = (self.ripe_revision(), !self.snapshots.is_empty());
+        let ripe = self.ripe_revision();
         let mut place = self.history.seek(from);
         while let Some((revision, key)) =
             self.history.change(place).filter(|(at, _)| at.main <= ripe)
@@ -181,9 +172,13 @@ impl Keyspace {
                 // Below the floor, a sweep may have freed it.
                 let record = versions.held().written_at(revision);
                 let packing = &mut self.packing;
-                if record.is_some_and(|record| packing.cold.wants(record, has_snapshots)) {
-                    let is_packed =
-                        packing.pack_version((key, versions), (revision, ripe), &self.codec, steps);
+                if record.is_some_and(|record| record.untried_bytes() > 0) {
+                    let is_packed = packing.pack_version(
+                        (key, versions),
+                        (revision, ripe),
+                        (&self.snapshots, &mut self.dropped),
+                        steps,
+                    );
                     self.tally.packed += u64::from(is_packed);
                 }
             });

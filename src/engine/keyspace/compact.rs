@@ -338,11 +338,14 @@ impl Keyspace {
         let Some((record, key_gone)) = popped else {
             return false;
         };
-        if !self.snapshots.is_empty() {
-            self.snapshots
-                .retain(key, &record, self.keys.find(key.bytes()));
-        }
         self.forget(key.bytes(), &record, key_gone);
+        if self.snapshots.is_empty()
+            || !self
+                .snapshots
+                .retain(key, &record, self.keys.find(key.bytes()))
+        {
+            self.dropped.add(record);
+        }
         self.tally.reclaimed += 1;
         true
     }

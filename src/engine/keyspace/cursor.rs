@@ -127,19 +127,18 @@ impl Cursor {
         CURSOR_PAGE_BYTES + self.rest.largest_bytes
     }
 
-    /// Returns the most memory that this cursor takes for sorting keys, from its first leg to its end.
+    /// Returns the most memory that this cursor still takes for sorting keys and for expanding their values.
     #[must_use]
     pub fn sort_bytes(&self) -> usize {
-        self.sort_bytes
+        self.sort_bytes + self.scan.as_ref().map_or(0, Scan::expanded_bytes_max)
     }
 
-    /// Returns the part of [`Cursor::sort_bytes`] that is certain, and the values that a sort has expanded so far. Filters
-    /// may drop the keys that no leg has visited.
+    /// Returns the part of [`Cursor::sort_bytes`] that is certain. Filters may drop the keys that no leg has visited.
     #[must_use]
     pub fn sort_bytes_min(&self) -> usize {
         match &self.scan {
             Some(scan) => {
-                scan.filtered_sort_bytes().unwrap_or(self.sort_bytes) + scan.expanded_bytes()
+                scan.filtered_sort_bytes().unwrap_or(self.sort_bytes) + scan.expanded_bytes_min()
             }
             None => 0,
         }
@@ -247,10 +246,9 @@ impl Page {
         } = rest;
         // Returns whether the page is complete.
         let mut add = |key: &Key, versions: Versions<'_>, record: &Record, steps: &mut Steps| {
-            let kv = self.packer.pack(key.bytes(), record, *parts, || {
-                steps.take_many(record.expand_steps());
-                record.plain(|| versions.after(record), &keyspace.codec)
-            });
+            let kv = self
+                .packer
+                .pack(key.bytes(), record, *parts, || versions.after(record));
             steps.take_many(PACK_STEPS + Steps::of_bytes(kv.value.len()));
             *count -= 1;
             *size_bytes -= answer::field_size(kv.wire_size());

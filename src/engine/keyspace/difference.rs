@@ -1,6 +1,7 @@
 //! Differences: a put that is logged as the change from the key's previous value, and rebuilt by each member.
 //!
 //! The leader replaces puts between the plan and the entry. A whole value is always right, so it logs that on any doubt.
+//! If a base has changed in memory, the leader stops instead: it would go on serving that version.
 //! Must never change what a client sees, nor whether a write is within its limits.
 
 use std::ops::ControlFlow;
@@ -11,7 +12,7 @@ use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Keyspace;
-use super::codec::Codec;
+use super::codec;
 use super::effects::{ArchivedEffect, Effect};
 use super::record::Record;
 use super::revision::Revision;
@@ -52,8 +53,8 @@ impl ArchivedDifference {
     }
 
     /// Returns the value, or `None` if `base` does not give it.
-    pub(crate) fn rebuild(&self, base: &[u8], codec: &Codec) -> Option<Vec<u8>> {
-        codec.expand_checked(
+    pub(crate) fn rebuild(&self, base: &[u8]) -> Option<Vec<u8>> {
+        codec::expand_checked(
             &self.frame,
             base,
             self.value_bytes()?,
@@ -125,12 +126,12 @@ impl Keyspace {
             }
             steps.take_many(DIFFERENCE_STEPS + Steps::of_bytes(value.len() + base.value_bytes()));
             steps.take_many(base.expand_steps());
-            let base = base.newest_plain(&self.codec);
-            let frame = self
-                .codec
-                .compress_verified(value, base.value(), value.len() / 2);
+            let base = base.newest_plain();
+            let frame = codec::compress_verified(value, base.value(), value.len() / 2);
             // The base is checked last, so that a bit which flips meanwhile is noticed too.
-            let frame = frame.filter(|_| base.is_intact());
+            if frame.is_some() {
+                base.assert_intact();
+            }
             attempts.note(frame.is_some());
             found.extend(frame.map(|frame| {
                 let difference = Difference {
@@ -161,10 +162,10 @@ impl Keyspace {
     ) -> Option<(Record, (Revision, usize))> {
         let base = self.keys.find(&difference.key)?.newest();
         steps.take_many(base.expand_steps());
-        let base = base.newest_plain(&self.codec);
+        let base = base.newest_plain();
         let (lease, mut is_complete) = (difference.lease.to_native(), false);
         let record = base.next(at, lease, difference.value_bytes()?, |value| {
-            is_complete = self.codec.expand(&difference.frame, base.value(), value);
+            is_complete = codec::expand(&difference.frame, base.value(), value);
         });
         (is_complete && base.is_live() && record.checksum() == difference.checksum)
             .then(|| (record, (base.revision(), base.value_bytes())))

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use super::Keyspace;
 use super::answer::{Packer, Parts};
 use super::compact::Pin;
-use super::record::Key;
+use super::record::{Key, Record};
 use super::request::{KeyRange, KeyValue};
 use super::revision::Revision;
 use super::span::Span;
@@ -41,7 +41,7 @@ pub struct Event {
 }
 
 impl Event {
-    /// Returns the memory of the event, shared values included. Its encoding is smaller.
+    /// Returns the memory of the event with its values expanded, shared ones included. Its encoding is smaller.
     #[must_use]
     pub fn size_bytes(&self) -> usize {
         let size = |kv: &KeyValue| kv.key.len() + kv.value.len();
@@ -442,23 +442,13 @@ impl Keyspace {
         steps: &mut Steps,
     ) -> Event {
         let (versions, record) = self.written_at(key, revision);
-        steps.take_many(record.expand_steps());
-        let plain = versions.plain(record, &self.codec);
         let prev = prev_kv.then(|| versions.live_at(revision.main - 1));
-        let prev_kv = prev.flatten().map(|prev| {
-            steps.take_many(prev.expand_steps());
-            // Its chain ends at the value that is expanded already.
-            let newer = || {
-                versions.after(prev).map(|next| {
-                    if next.revision() == revision {
-                        &*plain
-                    } else {
-                        next
-                    }
-                })
-            };
-            packer.pack(key, prev, Parts::ALL, || prev.plain(newer, &self.codec))
-        });
+        let mut pack = |record| {
+            // The watches of a core encode a page in one turn.
+            steps.take_many(Record::expand_steps(record));
+            packer.pack(key, record, Parts::ALL, || versions.after(record))
+        };
+        let prev_kv = prev.flatten().map(&mut pack);
         let deleted = !record.is_live();
         let kv = if deleted {
             KeyValue {
@@ -467,7 +457,7 @@ impl Keyspace {
                 ..KeyValue::default()
             }
         } else {
-            packer.pack(key, record, Parts::ALL, || plain)
+            pack(record)
         };
         Event {
             revision,

@@ -4,7 +4,6 @@
 //! newest version of each live key in a map, and then moves the map into the builder. The values are packed as they come,
 //! because a member may have held more than fits into its memory plain.
 
-use super::codec::Codec;
 use super::packed::PackedValue;
 use super::packing::PackAttempts;
 use super::record::{Form, Record};
@@ -20,7 +19,6 @@ pub struct LiveVersion(Record);
 /// Makes and reads [`LiveVersion`]s.
 #[derive(Debug, Default)]
 pub struct LiveValues {
-    codec: Codec,
     attempts: PackAttempts,
     /// Size of all values so far that could be packed.
     seen_bytes: u64,
@@ -32,10 +30,10 @@ impl LiveValues {
         let mut record = version.to_record(Form::Plain);
         self.seen_bytes += record.untried_bytes();
         if record.untried_bytes() > 0 && self.seen_bytes > OFFLINE_PLAIN_BYTES_MAX {
-            let (codec, steps) = (&self.codec, &mut Steps::new(usize::MAX));
+            let steps = &mut Steps::new(usize::MAX);
             match self
                 .attempts
-                .pack_alone(version.key, &record.newest_plain(codec), codec, steps)
+                .pack_alone(version.key, &record.newest_plain(), steps)
             {
                 Some(packed) => record = packed,
                 None => record.mark_tried(),
@@ -55,7 +53,7 @@ impl LiveValues {
             Form::Alone => {
                 PackedValue::parse(version.value)?;
                 let record = version.to_record(form);
-                record.expand(&[], &self.codec).map(|_| LiveVersion(record))
+                record.expand(&[]).map(|_| LiveVersion(record))
             }
             Form::Difference => None,
         }
@@ -68,12 +66,8 @@ impl LiveValues {
         live: &LiveVersion,
         show: impl FnOnce(&StateVersion<'_>) -> T,
     ) -> T {
-        let plain = live.0.newest_plain(&self.codec);
+        let plain = live.0.newest_plain();
         show(&StateVersion::of(key, &plain, plain.value()))
-    }
-
-    pub(crate) fn codec(&self) -> &Codec {
-        &self.codec
     }
 }
 

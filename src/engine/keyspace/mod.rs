@@ -18,6 +18,7 @@ pub mod codec;
 pub mod packed;
 mod record;
 pub(crate) mod span;
+pub mod value;
 
 mod branch;
 mod hints;
@@ -41,6 +42,7 @@ pub mod apply;
 pub mod auth;
 mod count;
 pub mod cursor;
+mod dropped;
 pub mod range;
 pub mod snapshot_scan;
 pub mod snapshots;
@@ -60,15 +62,15 @@ pub mod state;
 mod sweep;
 pub mod v2;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use codec::Codec;
 use compact::{Pins, Reclaim};
 use difference::AttemptTable;
 use digest::Digest;
+use dropped::Dropped;
 use history::History;
 use index::{KeyIndex, Pushed};
 use leases::{Grant, Lease, LeaseTimer, Leases, lease_of};
@@ -157,8 +159,10 @@ pub struct Keyspace {
     /// Pins of cursors. Unlike the others, they can be ended. A read adds one without changing the keyspace.
     cursors: RefCell<Pins>,
     snapshots: Snapshots,
+    dropped: Dropped,
+    /// See [`Keyspace::take_sorted_bytes`].
+    sorted_bytes: Cell<usize>,
     reclaim: Reclaim,
-    codec: Codec,
     attempts: AttemptTable,
     packing: Packing,
     tally: Tally,
@@ -198,8 +202,9 @@ impl Keyspace {
             copied_floor: FLOOR_NONE,
             cursors: RefCell::default(),
             snapshots: Snapshots::default(),
+            dropped: Dropped::default(),
+            sorted_bytes: Cell::new(0),
             reclaim: Reclaim::default(),
-            codec: Codec::default(),
             packing: Packing::default(),
             attempts: AttemptTable::default(),
             size_bytes: 0,
@@ -568,6 +573,7 @@ impl TruncateJob {
             keyspace.leases.moved(&key, record.lease(), lease);
             keyspace.packing.truncate(revision);
             keyspace.forget(key.bytes(), &record, key_gone);
+            keyspace.dropped.add(record);
         }
         keyspace.busy = Busy::Free;
         true

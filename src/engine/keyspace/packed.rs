@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A difference refers to the next version of its key by position, because a handle would keep that version in memory.
-//! Every ninth version ends its *chain*. A read expands into memory of its own, and never unpacks in place.
+//! Every ninth version ends its *chain*. A reader expands into memory of its own, and never unpacks in place.
 
 use std::borrow::Cow;
 use std::ops::Deref;
@@ -15,7 +15,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use triomphe::ThinArc;
 
-use super::codec::Codec;
+use super::codec;
 use super::record::{Form, Key, Record};
 use super::state::StateVersion;
 use super::steps::{EXPAND_STEPS, Steps};
@@ -67,25 +67,22 @@ impl Plain<'_> {
         Plain(Cow::Owned(self.0.into_owned()))
     }
 
-    /// Returns this version as the difference from `next`, or compressed alone. `None` if that exceeds `size_bytes_max`, or
-    /// if either value has changed in memory.
-    pub(super) fn pack(
-        &self,
-        next: Option<&Plain<'_>>,
-        size_bytes_max: usize,
-        codec: &Codec,
-    ) -> Option<Record> {
+    /// Returns this version as the difference from `next`, or compressed alone. `None` if that exceeds `size_bytes_max`.
+    ///
+    /// # Panics
+    /// If either value has changed in memory.
+    pub(super) fn pack(&self, next: Option<&Plain<'_>>, size_bytes_max: usize) -> Option<Record> {
         let (value, base) = (self.value(), next.map_or(&[][..], Plain::value));
-        let frame =
-            codec.compress_verified(value, base, size_bytes_max.checked_sub(HEAD_BYTES)?)?;
+        let frame = codec::compress_verified(value, base, size_bytes_max.checked_sub(HEAD_BYTES)?)?;
         let form = next.map_or(Form::Alone, |_| Form::Difference);
-        (self.is_intact() && next.is_none_or(|next| next.is_intact())).then(|| {
-            self.with_stored(form, HEAD_BYTES + frame.len(), |stored| {
-                stored[..4].copy_from_slice(&(value.len() as u32).to_le_bytes());
-                stored[4..HEAD_BYTES].copy_from_slice(&self.checksum().to_le_bytes());
-                stored[HEAD_BYTES..].copy_from_slice(&frame);
-            })
-        })
+        next.into_iter()
+            .chain([self])
+            .for_each(|plain| plain.assert_intact());
+        Some(self.with_stored(form, HEAD_BYTES + frame.len(), |stored| {
+            stored[..4].copy_from_slice(&(value.len() as u32).to_le_bytes());
+            stored[4..HEAD_BYTES].copy_from_slice(&self.checksum().to_le_bytes());
+            stored[HEAD_BYTES..].copy_from_slice(&frame);
+        }))
     }
 }
 
@@ -137,8 +134,8 @@ impl Record {
 
     /// Returns the newest version of a key with its value. No difference is ever the newest.
     #[inline]
-    pub(super) fn newest_plain(&self, codec: &Codec) -> Plain<'_> {
-        self.plain(std::iter::empty, codec)
+    pub(super) fn newest_plain(&self) -> Plain<'_> {
+        self.plain(std::iter::empty)
     }
 
     /// Returns this version with its value. `newer` gives the versions that follow it.
@@ -149,18 +146,22 @@ impl Record {
     pub(super) fn plain<'b, I: Iterator<Item = &'b Record>>(
         &self,
         newer: impl FnOnce() -> I,
-        codec: &Codec,
     ) -> Plain<'_> {
         if self.form() == Form::Plain {
             return Plain(Cow::Borrowed(self));
         }
-        let expanded = self.expand(&self.bases(newer()), codec);
-        Plain(Cow::Owned(expanded.unwrap_or_else(|| {
-            panic!(
-                "checksum mismatch in the value of revision {}: check this machine's memory, and start the member again",
-                self.main()
-            )
-        })))
+        let expanded = self.expand(&self.bases(newer()));
+        Plain(Cow::Owned(
+            expanded.unwrap_or_else(|| self.report_corruption()),
+        ))
+    }
+
+    /// Works like [`Record::plain`] for a difference whose base is expanded already.
+    pub(super) fn plain_from(&self, base: &[u8]) -> Plain<'static> {
+        let expanded = self.expand_from(base);
+        Plain(Cow::Owned(
+            expanded.unwrap_or_else(|| self.report_corruption()),
+        ))
     }
 
     /// Returns the rest of this version's chain.
@@ -176,7 +177,7 @@ impl Record {
 
     /// Returns a plain copy of this packed version, or `None` on a checksum mismatch.
     #[inline(never)]
-    pub(super) fn expand(&self, bases: &[&Record], codec: &Codec) -> Option<Record> {
+    pub(super) fn expand(&self, bases: &[&Record]) -> Option<Record> {
         let mut base = Cow::Borrowed(&[][..]);
         for link in bases.iter().rev() {
             base = match link.form() {
@@ -185,14 +186,18 @@ impl Record {
                 Form::Alone | Form::Difference => {
                     let packed = link.packed_value();
                     let mut value = vec![0; packed.value_bytes];
-                    let _is_complete = codec.expand(packed.frame, &base, &mut value);
+                    let _is_complete = codec::expand(packed.frame, &base, &mut value);
                     Cow::Owned(value)
                 }
             };
         }
+        self.expand_from(&base)
+    }
+
+    fn expand_from(&self, base: &[u8]) -> Option<Record> {
         let (packed, mut is_complete) = (self.packed_value(), false);
         let plain = self.with_stored(Form::Plain, packed.value_bytes, |value| {
-            is_complete = codec.expand(packed.frame, &base, value);
+            is_complete = codec::expand(packed.frame, base, value);
         });
         (is_complete && plain.checksum() == packed.checksum).then_some(plain)
     }
@@ -205,8 +210,8 @@ impl Record {
 impl<'a> Versions<'a> {
     /// Returns one of these versions with its value.
     #[inline]
-    pub(super) fn plain(self, record: &'a Record, codec: &Codec) -> Plain<'a> {
-        record.plain(|| self.after(record), codec)
+    pub(super) fn plain(self, record: &'a Record) -> Plain<'a> {
+        record.plain(|| self.after(record))
     }
 }
 
@@ -262,17 +267,16 @@ impl HeldVersion {
         )
     }
 
-    /// Returns whether its stored bytes still have their checksum.
+    /// Ends the process if its stored bytes have changed in memory.
     #[inline]
-    #[must_use]
-    pub fn is_intact(&self) -> bool {
-        self.record.is_intact()
+    pub fn assert_intact(&self) {
+        self.record.assert_intact();
     }
 
     /// Shows the version with its value, which may have to be expanded.
     #[inline]
-    pub fn show<T>(&self, codec: &Codec, show: impl FnOnce(&StateVersion<'_>) -> T) -> T {
-        let plain = self.record.plain(|| self.bases.iter(), codec);
+    pub fn show<T>(&self, show: impl FnOnce(&StateVersion<'_>) -> T) -> T {
+        let plain = self.record.plain(|| self.bases.iter());
         show(&StateVersion::of(self.key.bytes(), &plain, plain.value()))
     }
 

@@ -12,12 +12,13 @@ use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
 use super::Keyspace;
-use super::codec::Codec;
 use super::cold::Cold;
 use super::difference::AttemptTable;
+use super::dropped::Dropped;
 use super::packed::Plain;
 use super::record::{Form, Key, Record, packable_bytes};
 use super::revision::Revision;
+use super::snapshots::Snapshots;
 use super::span::Span;
 use super::steps::{DIFFERENCE_STEPS, Steps};
 use super::versions::{Versions, VersionsMut};
@@ -151,7 +152,7 @@ impl Packing {
         &mut self,
         (key, versions): (&Key, &mut VersionsMut<'_>),
         (revision, ripe): (Revision, i64),
-        codec: &Codec,
+        (snapshots, dropped): (&Snapshots, &mut Dropped),
         steps: &mut Steps,
     ) -> bool {
         let held = versions.held();
@@ -160,18 +161,23 @@ impl Packing {
         }) else {
             return false;
         };
+        let base = base_of(held, record, ripe);
+        if snapshots.keep_unpacked(record, base) {
+            self.cold.has_skipped = true;
+            return false;
+        }
         let (key, attempts) = (key.bytes(), &mut self.attempts);
-        let mut packed = base_of(held, record, ripe).and_then(|base| {
-            let plain = |record| held.plain(record, codec);
+        let mut packed = base.and_then(|base| {
+            let plain = |record| held.plain(record);
             attempts.differences.of(key).attempt(|| {
                 steps.take_many(record.expand_steps() + base.expand_steps());
                 steps.take_many(DIFFERENCE_STEPS + 2 * Steps::of_bytes(record.value_bytes()));
                 let size_bytes_max = record.stored().len().min(record.value_bytes() / 2);
-                plain(record).pack(Some(&plain(base)), size_bytes_max, codec)
+                plain(record).pack(Some(&plain(base)), size_bytes_max)
             })
         });
         if packed.is_none() && record.untried_bytes() > 0 {
-            packed = attempts.pack_alone(key, &held.plain(record, codec), codec, steps);
+            packed = attempts.pack_alone(key, &held.plain(record), steps);
             let saved_bytes = packed.as_ref().map_or(0, Record::packed_away_bytes);
             self.cold.note_attempt(record.untried_bytes(), saved_bytes);
         }
@@ -181,7 +187,7 @@ impl Packing {
         self.remove(record);
         if let Some(packed) = packed {
             self.replaced_bytes += record.stored().len() as u64;
-            *record = packed;
+            dropped.add(std::mem::replace(record, packed));
         } else if record.untried_bytes() > 0 {
             record.mark_tried();
         }
@@ -196,12 +202,11 @@ impl PackAttempts {
         &mut self,
         key: &[u8],
         plain: &Plain<'_>,
-        codec: &Codec,
         steps: &mut Steps,
     ) -> Option<Record> {
         let size = plain.value_bytes();
         let mut pack = || {
-            let packed = plain.pack(None, size - size / 4, codec);
+            let packed = plain.pack(None, size - size / 4);
             // zstd gives up early on random bytes.
             let passes = if packed.is_some() { 4 } else { 1 };
             steps.take_many(DIFFERENCE_STEPS + passes * Steps::of_bytes(size));
@@ -270,7 +275,12 @@ impl Keyspace {
             }
             self.keys.update(update.key.bytes(), |versions| {
                 let (place, at) = ((&update.key, versions), (update.previous, ripe));
-                self.tally.packed += u64::from(packing.pack_version(place, at, &self.codec, steps));
+                self.tally.packed += u64::from(packing.pack_version(
+                    place,
+                    at,
+                    (&self.snapshots, &mut self.dropped),
+                    steps,
+                ));
             });
         }
         self.packing.has_batch = self.has_ripe_update();
@@ -294,7 +304,7 @@ impl Keyspace {
                 let bases = base.as_ref().filter(|_| record.form() == Form::Difference);
                 base = match record.form() {
                     Form::Plain => Some(record.clone()),
-                    Form::Alone | Form::Difference => record.expand(bases.as_slice(), &self.codec),
+                    Form::Alone | Form::Difference => record.expand(bases.as_slice()),
                 };
                 if base.is_none() {
                     corrupt = Some(record.main());
@@ -323,7 +333,7 @@ impl Keyspace {
 
     /// Works on a pass for the rest of the slice. Returns it unless it is complete.
     pub(super) fn continue_pass(&mut self, mut pass: Pass, steps: &mut Steps) -> Option<Pass> {
-        let (ripe, has_snapshots) = (self.ripe_revision(), !self.snapshots.is_empty());
+        let ripe = self.ripe_revision();
         let mut stopped = None;
         self.keys.scan_mut(&pass.rest, |key, versions| {
             versions.held().prefetch_batch();
@@ -347,15 +357,15 @@ impl Keyspace {
                 };
                 next = rest.next().map(Record::revision);
                 drop(rest);
-                let is_wanted = match pass.before {
-                    Some(_) => self.packing.cold.wants(record, has_snapshots),
-                    None => record.untried_bytes() > 0 && next.is_some_and(|at| at.main <= ripe),
-                };
-                if is_wanted {
+                let is_wanted = pass.before.is_some() || next.is_some_and(|at| at.main <= ripe);
+                if is_wanted && record.untried_bytes() > 0 {
                     let at = (record.revision(), ripe);
-                    let is_packed =
-                        self.packing
-                            .pack_version((key, versions), at, &self.codec, steps);
+                    let is_packed = self.packing.pack_version(
+                        (key, versions),
+                        at,
+                        (&self.snapshots, &mut self.dropped),
+                        steps,
+                    );
                     self.tally.packed += u64::from(is_packed);
                 }
             }

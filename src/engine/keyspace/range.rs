@@ -12,7 +12,6 @@ use std::ops::{Bound, ControlFlow};
 
 use super::Keyspace;
 use super::answer::{self, Packer, Parts};
-use super::codec::Codec;
 use super::compact::Pin;
 use super::count::{CountJob, Counted};
 use super::cursor::{self, Cursor, Order, Selection};
@@ -99,6 +98,8 @@ pub(super) struct Scan {
 
 #[derive(Clone, Debug)]
 enum Phase {
+    /// Measures the values that a sort will expand, so that the caller can book them first.
+    Size(Box<Sizing>),
     /// Visits keys until none that follows can be in the response.
     Select,
     /// Counts the rest of the interval; none before the count has begun.
@@ -107,6 +108,15 @@ enum Phase {
     Visit,
     /// Completes the response.
     Emit,
+}
+
+/// Packed values among the keys that a sort by value has visited so far.
+#[derive(Clone, Debug)]
+struct Sizing {
+    rest: Span,
+    candidate_count: usize,
+    size_bytes: usize,
+    largest_bytes: usize,
 }
 
 impl Scan {
@@ -150,6 +160,8 @@ impl Scan {
             measured: None,
             sorted: BTreeMap::new(),
             expanded_bytes: 0,
+            expanded_bytes_max: 0,
+            limits_single_key: false,
             matched: 0,
             count: 0,
         };
@@ -157,6 +169,16 @@ impl Scan {
         let span = Span::of(&request.range);
         let phase = if request.count_only && span.point().is_none() {
             Phase::Count(None)
+        } else if collector.sort == Some(SortTarget::Value)
+            && request.whole_bytes_max.is_some()
+            && span.point().is_none()
+        {
+            Phase::Size(Box::new(Sizing {
+                rest: span.clone(),
+                candidate_count: 0,
+                size_bytes: 0,
+                largest_bytes: 0,
+            }))
         } else {
             Phase::Select
         };
@@ -168,6 +190,11 @@ impl Scan {
         }
     }
 
+    /// Lets even a single key become a cursor, if the request allows cursors.
+    pub(super) fn limit_single_key(&mut self) {
+        self.collector.limits_single_key = true;
+    }
+
     /// Works for what is left of the slice; the answer when it is complete. A key costs a step when it
     /// is visited, and more when it is sorted.
     pub(super) fn run(&mut self, keyspace: &Keyspace, steps: &mut Steps) -> Option<RangeResponse> {
@@ -177,6 +204,10 @@ impl Scan {
                 rest: Some(Box::new(self.make_cursor(keyspace))),
                 ..RangeResponse::default()
             });
+        }
+        if !is_complete && self.collector.whole_bytes_max == usize::MAX {
+            let sorted = &keyspace.sorted_bytes;
+            sorted.set(sorted.get().max(self.collector.expanded_bytes));
         }
         is_complete.then(|| self.collector.finish())
     }
@@ -203,9 +234,18 @@ impl Scan {
         (collector.filters.any()).then_some(collector.sorted.len() * SORTED_KEY_BYTES)
     }
 
-    /// Returns the memory of the values that were expanded for the sort.
-    pub(super) fn expanded_bytes(&self) -> usize {
-        self.collector.expanded_bytes
+    /// Returns the most memory that the sort takes for expanded values.
+    pub(super) fn expanded_bytes_max(&self) -> usize {
+        self.collector.expanded_bytes_max
+    }
+
+    /// Returns the part of that which is certain. Values may have been packed since they were measured.
+    pub(super) fn expanded_bytes_min(&self) -> usize {
+        let collector = &self.collector;
+        match collector.limit {
+            usize::MAX => collector.expanded_bytes.max(collector.expanded_bytes_max),
+            _ => collector.expanded_bytes,
+        }
     }
 
     /// Drops the packed keys, and returns the cursor that will find them again.
@@ -238,14 +278,47 @@ impl Scan {
     fn work(&mut self, keyspace: &Keyspace, steps: &mut Steps) -> bool {
         loop {
             let goes_on = match &self.phase {
+                Phase::Size(_) => self.size(keyspace, steps),
                 Phase::Select | Phase::Visit => self.walk(keyspace, steps),
                 Phase::Count(_) => self.count(keyspace, steps),
-                Phase::Emit => return self.collector.emit(&keyspace.codec, steps),
+                Phase::Emit => return self.collector.emit(steps),
             };
             if !goes_on {
                 return false;
             }
         }
+    }
+
+    /// Measures packed values for what is left of the slice. Returns whether the sort may begin.
+    #[cold]
+    fn size(&mut self, keyspace: &Keyspace, steps: &mut Steps) -> bool {
+        let (Phase::Size(sizing), collector) = (&mut self.phase, &mut self.collector) else {
+            return true;
+        };
+        let has_packed = keyspace.packing.packed_away_bytes > 0;
+        let mut is_complete = true;
+        keyspace.keys.walk(&mut sizing.rest, false, |_, versions| {
+            let is_needed = has_packed && sizing.candidate_count < collector.candidates;
+            if !(is_needed && steps.take()) {
+                is_complete = !is_needed;
+                return ControlFlow::Break(Bound::Included(()));
+            }
+            let record = versions.live_at(collector.at);
+            if let Some(record) = record.filter(|record| collector.filters.pass(record)) {
+                sizing.candidate_count += 1;
+                sizing.size_bytes += expanded_bytes(record);
+                sizing.largest_bytes = sizing.largest_bytes.max(expanded_bytes(record));
+            }
+            ControlFlow::Continue(())
+        });
+        if is_complete {
+            let by_limit = sizing
+                .largest_bytes
+                .saturating_mul(collector.limit.saturating_add(1));
+            collector.expanded_bytes_max = sizing.size_bytes.min(by_limit);
+            self.phase = Phase::Select;
+        }
+        is_complete && !collector.is_too_large()
     }
 
     /// Counts the rest of the interval for what is left of the slice; whether this phase is complete.
@@ -276,7 +349,7 @@ impl Scan {
 
     /// Visits keys for what is left of the slice; whether this phase is complete.
     fn walk(&mut self, keyspace: &Keyspace, steps: &mut Steps) -> bool {
-        let Keyspace { keys, codec, .. } = keyspace;
+        let keys = &keyspace.keys;
         let Scan {
             span, collector, ..
         } = self;
@@ -289,14 +362,14 @@ impl Scan {
             {
                 match collector.admit(record) {
                     Admission::Direct => {
+                        collector.pay_expansion(record, steps);
                         let kv = answer::single(key.clone(), record, collector.parts, || {
-                            steps.take_many(record.expand_steps());
-                            versions.plain(record, codec)
+                            versions.after(record)
                         });
                         collector.kvs.push(kv);
                     }
                     Admission::Ranked => {
-                        collector.rank(&Key::new(key), versions, record, codec, steps);
+                        collector.rank(&Key::new(key), versions, record, steps);
                     }
                     Admission::Refused => {}
                 }
@@ -310,7 +383,7 @@ impl Scan {
             if !steps.take() {
                 return ControlFlow::Break(Bound::Included(()));
             }
-            collector.visit(key, versions, codec, steps);
+            collector.visit(key, versions, steps);
             settled = selects && collector.is_settled();
             match settled {
                 true => ControlFlow::Break(Bound::Excluded(())),
@@ -391,48 +464,68 @@ struct Collector {
     sorted: BTreeMap<(Rank, Key), (Record, Bases)>,
     /// Size of the values in `sorted` that are expanded.
     expanded_bytes: usize,
+    /// Most of that at any time, as measured before the sort.
+    expanded_bytes_max: usize,
+    /// Whether a single key may be too large.
+    limits_single_key: bool,
     /// Keys that passed the filters.
     matched: usize,
     count: i64,
 }
 
 impl Collector {
-    fn visit(&mut self, key: &Key, versions: Versions<'_>, codec: &Codec, steps: &mut Steps) {
+    fn visit(&mut self, key: &Key, versions: Versions<'_>, steps: &mut Steps) {
         if let Some(record) = versions.live_at(self.at) {
             match self.admit(record) {
                 Admission::Direct => {
                     if self.measured.is_none() {
                         steps.take_many(PACK_STEPS + Steps::of_bytes(record.value_bytes()));
                     }
-                    self.add(key, record, || {
-                        steps.take_many(record.expand_steps());
-                        versions.plain(record, codec)
-                    });
+                    self.pay_expansion(record, steps);
+                    self.add(key, record, || versions.after(record));
                 }
                 Admission::Ranked => {
                     steps.take_many(SORT_STEPS);
-                    self.rank(key, versions, record, codec, steps);
+                    self.rank(key, versions, record, steps);
                 }
                 Admission::Refused => {}
             }
         }
     }
 
-    /// Adds the next key of the response.
-    fn add<'a>(&mut self, key: &Key, record: &Record, plain: impl FnOnce() -> Plain<'a>) {
+    /// Pays for the connection's core, which expands all values of a whole response in one turn.
+    #[inline]
+    fn pay_expansion(&self, record: &Record, steps: &mut Steps) {
+        if record.form() != Form::Plain && self.parts.value && self.measured.is_none() {
+            steps.take_many(record.expand_steps());
+        }
+    }
+
+    /// Adds the next key of the response. `newer` gives the versions that follow it.
+    fn add<'a, I: Iterator<Item = &'a Record>>(
+        &mut self,
+        key: &Key,
+        record: &Record,
+        newer: impl FnOnce() -> I,
+    ) {
         if let Some(selection) = &mut self.measured {
             return selection.add(key, record);
         }
-        let kv = self.packer.pack(key.bytes(), record, self.parts, plain);
+        let kv = self.packer.pack(key.bytes(), record, self.parts, newer);
         self.packed_bytes += kv.held_bytes();
         self.kvs.push(kv);
     }
 
     /// Whether the response is to become a cursor. A single key is as small as a request.
     fn is_too_large(&self) -> bool {
-        self.packed_bytes + self.expanded_bytes + self.sorted.len() * SORTED_KEY_BYTES
-            > self.whole_bytes_max
-            && self.kvs.len() + self.sorted.len() > 1
+        let size_bytes = match self.kvs.len() + self.sorted.len() {
+            0 => 0,
+            1 if !self.limits_single_key => 0,
+            // The response to a request for one key does not count in `packed_bytes`.
+            1 if let [single] = &self.kvs[..] => single.held_bytes(),
+            _ => self.packed_bytes + self.expanded_bytes + self.sorted.len() * SORTED_KEY_BYTES,
+        };
+        size_bytes.max(self.expanded_bytes_max) > self.whole_bytes_max
     }
 
     /// Whether no key that follows can be in the response.
@@ -454,14 +547,7 @@ impl Collector {
         }
     }
 
-    fn rank(
-        &mut self,
-        key: &Key,
-        versions: Versions<'_>,
-        record: &Record,
-        codec: &Codec,
-        steps: &mut Steps,
-    ) {
+    fn rank(&mut self, key: &Key, versions: Versions<'_>, record: &Record, steps: &mut Steps) {
         let target = match self.sort {
             Some(SortTarget::Version) => Target::Number(record.version()),
             Some(SortTarget::Create) => Target::Number(record.create()),
@@ -469,7 +555,7 @@ impl Collector {
             Some(SortTarget::Value) => {
                 steps.take_many(record.expand_steps());
                 self.expanded_bytes += expanded_bytes(record);
-                Target::Value(versions.plain(record, codec).into_owned())
+                Target::Value(versions.plain(record).into_owned())
             }
             Some(SortTarget::Key) | None => return,
         };
@@ -484,14 +570,14 @@ impl Collector {
         // The worst can never be in the answer.
         if self.sorted.len() > self.limit
             && let Some(((rank, _), (worst, _))) = self.sorted.pop_last()
-            && rank.into_value().is_some()
+            && rank.has_value()
         {
             self.expanded_bytes -= expanded_bytes(&worst);
         }
     }
 
     /// Moves sorted versions into the answer; whether all are there.
-    fn emit(&mut self, codec: &Codec, steps: &mut Steps) -> bool {
+    fn emit(&mut self, steps: &mut Steps) -> bool {
         if self.kvs.capacity() == 0 && self.measured.is_none() {
             // Growing would move all of a large answer at once.
             self.kvs.reserve_exact(self.sorted.len());
@@ -501,14 +587,11 @@ impl Collector {
                 return false;
             }
             let ((rank, key), (record, bases)) = self.sorted.pop_first().expect("it is not empty");
-            let plain = rank.into_value();
-            self.expanded_bytes -= plain.as_ref().map_or(0, |_| expanded_bytes(&record));
-            self.add(&key, &record, || {
-                plain.unwrap_or_else(|| {
-                    steps.take_many(record.expand_steps());
-                    record.plain(|| bases.iter(), codec)
-                })
-            });
+            if rank.has_value() {
+                self.expanded_bytes -= expanded_bytes(&record);
+            }
+            self.pay_expansion(&record, steps);
+            self.add(&key, &record, || bases.iter());
         }
         true
     }
@@ -531,12 +614,16 @@ enum Rank {
 }
 
 impl Rank {
-    fn into_value(self) -> Option<Plain<'static>> {
-        match self {
-            Rank::Ascending(Target::Value(plain))
-            | Rank::Descending(Reverse(Target::Value(plain))) => Some(plain),
-            _ => None,
-        }
+    fn has_value(&self) -> bool {
+        let (Rank::Ascending(target) | Rank::Descending(Reverse(target))) = self;
+        matches!(target, Target::Value(_))
+    }
+}
+
+impl Keyspace {
+    /// Returns the most memory that a sort without a cursor has held in expanded values since the last call.
+    pub(crate) fn take_sorted_bytes(&self) -> u64 {
+        self.sorted_bytes.take() as u64
     }
 }
 

@@ -6,6 +6,8 @@
 use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::fmt;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use triomphe::{Arc, ThinArc};
 use xxhash_rust::xxh3::xxh3_64;
@@ -91,10 +93,19 @@ struct Stamp {
 ///
 /// What else a shape needs stands before the value. The numbers of a store that writes 10,000 transactions
 /// a second fit for three years; what does not fit is stored whole.
-#[derive(Clone, Copy)]
 struct Words {
     place: u64,
-    life: u64,
+    /// Atomic, because a value is marked as tried while readers hold it. The mark changes nothing that they read.
+    life: AtomicU64,
+}
+
+impl Clone for Words {
+    fn clone(&self) -> Words {
+        Words {
+            place: self.place,
+            life: self.life().into(),
+        }
+    }
 }
 
 /// Everything is in the two words; the lease is zero.
@@ -172,15 +183,20 @@ impl Words {
         let place = (main << SUB_BITS | u64::from(stamp.sub)) << SHAPE_BITS;
         fits.then_some(Words {
             place,
-            life: u64::from(behind) << 32 | u64::from(version),
+            life: (u64::from(behind) << 32 | u64::from(version)).into(),
         })
     }
 
-    fn shape(self) -> u64 {
+    #[inline]
+    fn life(&self) -> u64 {
+        self.life.load(Relaxed)
+    }
+
+    fn shape(&self) -> u64 {
         self.place & ((1 << SHAPE_BITS) - 1)
     }
 
-    fn prefix_bytes(self) -> usize {
+    fn prefix_bytes(&self) -> usize {
         match self.shape() {
             SHAPE_PLAIN => 0,
             SHAPE_LEASED => LEASED_PREFIX_BYTES,
@@ -188,22 +204,22 @@ impl Words {
         }
     }
 
-    fn main(self) -> i64 {
+    fn main(&self) -> i64 {
         i64::try_from(self.place >> (SUB_BITS + SHAPE_BITS)).expect("40 bits fit")
     }
 
-    fn sub(self) -> u32 {
+    fn sub(&self) -> u32 {
         u32::try_from(self.place >> SHAPE_BITS & ((1 << SUB_BITS) - 1)).expect("22 bits fit")
     }
 
-    fn version(self) -> i64 {
-        i64::from(self.life as u32 & ((1 << VERSION_BITS) - 1))
+    fn version(&self) -> i64 {
+        i64::from(self.life() as u32 & ((1 << VERSION_BITS) - 1))
     }
 
-    fn create(self) -> i64 {
+    fn create(&self) -> i64 {
         match self.version() {
             0 => 0,
-            _ => self.main() - i64::try_from(self.life >> 32).expect("32 bits fit"),
+            _ => self.main() - i64::try_from(self.life() >> 32).expect("32 bits fit"),
         }
     }
 }
@@ -313,11 +329,11 @@ impl Record {
                 prefix[4 * 8..].copy_from_slice(&stamp.sub.to_le_bytes());
                 Words {
                     place: SHAPE_WIDE,
-                    life: 0,
+                    life: AtomicU64::new(0),
                 }
             }
         };
-        words.life |= (form as u64) << VERSION_BITS;
+        *words.life.get_mut() |= (form as u64) << VERSION_BITS;
         let prefix = &prefix[..words.prefix_bytes()];
         let has_checksum = form != Form::Plain || value_bytes >= DIFFERENCE_VALUE_BYTES_MIN;
         let size = prefix.len() + value_bytes + usize::from(has_checksum) * CHECKSUM_BYTES;
@@ -340,9 +356,17 @@ impl Record {
         ThinArc::strong_count(&self.0) > 1
     }
 
+    /// Returns whether both are handles of one allocation.
+    pub(super) fn is_same(&self, other: &Record) -> bool {
+        self.0.as_ptr() == other.0.as_ptr()
+    }
+
     /// Returns the same version in a new allocation.
     pub(super) fn duplicate(&self) -> Record {
-        Record(ThinArc::from_header_and_slice(self.words(), &self.0.slice))
+        Record(ThinArc::from_header_and_slice(
+            self.words().clone(),
+            &self.0.slice,
+        ))
     }
 
     /// Loads this handle, but not the version.
@@ -355,8 +379,8 @@ impl Record {
         std::hint::black_box(self.words().place);
     }
 
-    fn words(&self) -> Words {
-        self.0.header.header
+    fn words(&self) -> &Words {
+        &self.0.header.header
     }
 
     /// The whole stamp, when that is how it is stored.
@@ -412,7 +436,7 @@ impl Record {
 
     #[inline]
     pub(super) fn form(&self) -> Form {
-        match self.words().life as u32 >> VERSION_BITS {
+        match self.words().life() as u32 >> VERSION_BITS {
             1 => Form::Alone,
             2 => Form::Difference,
             _ => Form::Plain,
@@ -422,22 +446,18 @@ impl Record {
     /// Returns the size of a plain value that packing has yet to try, or zero.
     #[inline]
     pub(super) fn untried_bytes(&self) -> u64 {
-        match self.words().life as u32 >> VERSION_BITS {
+        match self.words().life() as u32 >> VERSION_BITS {
             0 => packable_bytes(self.stored().len()),
             _ => 0,
         }
     }
 
     /// Marks a plain value as tried.
-    pub(super) fn mark_tried(&mut self) {
+    pub(super) fn mark_tried(&self) {
         assert_eq!(self.form(), Form::Plain);
-        if self.is_shared() {
-            *self = self.duplicate();
-        }
-        self.0.with_arc_mut(|record| {
-            let record = Arc::get_mut(record).expect("no other handle exists");
-            record.header_mut().life |= FORM_TRIED << VERSION_BITS;
-        });
+        self.words()
+            .life
+            .fetch_or(FORM_TRIED << VERSION_BITS, Relaxed);
     }
 
     /// Returns the value in its [`Form`]. Readers of the value go through [`Plain`](super::packed::Plain).
@@ -459,6 +479,21 @@ impl Record {
         checksum.is_none_or(|bytes| *bytes == xxh3_64(value).to_le_bytes())
     }
 
+    /// Ends the process if the stored bytes have changed in memory.
+    pub(super) fn assert_intact(&self) {
+        if !self.is_intact() {
+            self.report_corruption();
+        }
+    }
+
+    #[cold]
+    pub(super) fn report_corruption(&self) -> ! {
+        panic!(
+            "checksum mismatch in the value of revision {}: check this machine's memory, and start the member again",
+            self.main()
+        )
+    }
+
     #[inline]
     fn parts(&self) -> (&[u8], Option<&[u8; CHECKSUM_BYTES]>) {
         let rest = &self.0.slice[self.words().prefix_bytes()..];
@@ -477,7 +512,7 @@ impl Record {
         let mut bytes = self.0.slice.to_vec();
         let value = &mut bytes[self.words().prefix_bytes()..][..self.stored().len()];
         value[bit / 8 % value.len()] ^= 1 << (bit % 8);
-        Record(ThinArc::from_header_and_slice(self.words(), &bytes))
+        Record(ThinArc::from_header_and_slice(self.words().clone(), &bytes))
     }
 
     fn stamp(&self) -> Stamp {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::cursor::Cursor;
 use super::txn::WriteLimit;
+use super::value::Value;
 use crate::base::LeaseId;
 
 /// A half-open interval of keys in etcd's convention: an empty `range_end` is the one key `key`,
@@ -208,7 +209,7 @@ pub struct KeyValue {
     /// Puts since it was created, from one.
     pub version: i64,
     /// The value; empty when only keys were asked for.
-    pub value: Bytes,
+    pub value: Value,
     /// The lease it is attached to, zero for none.
     pub lease: LeaseId,
 }
@@ -305,6 +306,9 @@ pub enum KeyspaceError {
     /// The revision lies above the current one.
     #[error("required revision is a future revision")]
     FutureRevision,
+    /// The values that `ignore_value` keeps do not fit into one entry.
+    #[error("request is too large")]
+    TooLarge,
     /// A write exceeds a limit.
     #[error(transparent)]
     Limit(#[from] WriteLimit),

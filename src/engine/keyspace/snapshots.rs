@@ -2,6 +2,9 @@
 //!
 //! A snapshot pins no revision, so compactions complete beside it. If reclaim removes a version that a snapshot has yet to
 //! send, the snapshot *retains* it. A retained version is no part of the keyspace's size, and so not of the quota.
+//!
+//! If a snapshot's memory endangers the budget, the shard *presses* it. Its caller then reads ahead of the client, into a
+//! file. Writes wait for it only once the budget is full, and end it before they would time out.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +17,7 @@ use super::record::{Key, Record};
 use super::steps::{SWEEP_STEPS, Steps};
 use super::versions::Versions;
 use super::{Keyspace, stored_version_bytes};
-use crate::base::limits::SNAPSHOT_WRITE_WAIT_MAX;
+use crate::base::limits::{SNAPSHOT_AHEAD_WAIT_MAX, SNAPSHOT_WRITE_WAIT_MAX};
 
 /// Main revisions whose retained versions share a list, and are released together.
 const GROUP_REVISIONS: i64 = 32;
@@ -27,6 +30,8 @@ pub struct SnapshotHandle(Arc<Progress>);
 struct Progress {
     /// Main revision below which all versions are sent.
     sent_below: AtomicI64,
+    is_pressed: AtomicBool,
+    reads_ahead: AtomicBool,
     is_stalled: AtomicBool,
     /// A [`SnapshotEnded`], or zero.
     ended: AtomicU8,
@@ -37,7 +42,8 @@ struct Progress {
 pub enum SnapshotEnded {
     #[error(
         "the snapshot was ended, because writes need the memory of the versions that it keeps. Save it again \
-         with a faster client or at a time of fewer writes, or raise --memory-budget-bytes"
+         with a faster client or at a time of fewer writes, raise --memory-budget-bytes, or give the data directory a \
+         disk with room for the snapshot"
     )]
     Budget = 1,
     #[error(
@@ -72,7 +78,18 @@ impl SnapshotHandle {
         self.0.sent_below.store(main, Ordering::Relaxed);
     }
 
-    /// Notes whether the client has stopped reading. Writes do not wait for such a client.
+    /// Returns whether the caller should read ahead of its client.
+    #[must_use]
+    pub fn is_pressed(&self) -> bool {
+        self.0.is_pressed.load(Ordering::Relaxed)
+    }
+
+    /// Notes that the caller no longer waits for its client.
+    pub fn note_reading_ahead(&self) {
+        self.0.reads_ahead.store(true, Ordering::Relaxed);
+    }
+
+    /// Notes whether the client has stopped reading, and the caller cannot read ahead. Writes do not wait then.
     pub fn note_stall(&self, is_stalled: bool) {
         self.0.is_stalled.store(is_stalled, Ordering::Relaxed);
     }
@@ -142,17 +159,31 @@ impl Snapshots {
         }
     }
 
-    /// Offers a version that reclaim has removed. `newer` are the versions that its key still has.
+    /// Returns whether a version must stay as it is, instead of being packed against `base`. A copy of a version that a
+    /// snapshot holds would add memory. A base beyond a snapshot's revision would be kept, but not be counted as retained.
+    #[inline]
+    pub(super) fn keep_unpacked(&self, record: &Record, base: Option<&Record>) -> bool {
+        self.open.iter().any(|open| {
+            open.has_unsent(record.main())
+                && (record.is_shared() || base.is_some_and(|base| base.main() > open.revision))
+        })
+    }
+
+    /// Offers a version that reclaim has removed. `newer` are the versions that its key still has. Returns whether a
+    /// snapshot retains it.
     #[cold]
-    pub(super) fn retain(&mut self, key: &Key, record: &Record, newer: Option<Versions<'_>>) {
-        let main = record.main();
+    pub(super) fn retain(
+        &mut self,
+        key: &Key,
+        record: &Record,
+        newer: Option<Versions<'_>>,
+    ) -> bool {
+        let (main, mut is_retained) = (record.main(), false);
         for open in &mut self.open {
             // The floor of a migration's copy may be above its revision.
             let is_live_at_floor = record.is_live()
                 && newer.is_some_and(|newer| newer.oldest().main() > open.floor.min(open.revision));
-            if (open.handle.first_unsent()..=open.revision).contains(&main)
-                && (main >= open.floor || is_live_at_floor)
-            {
+            if open.has_unsent(main) && (main >= open.floor || is_live_at_floor) {
                 let version = HeldVersion {
                     key: key.clone(),
                     record: record.clone(),
@@ -161,14 +192,20 @@ impl Snapshots {
                 open.retained_bytes += version.size_bytes();
                 let group = open.retained.entry(group_of(main)).or_default();
                 group.push(version);
+                is_retained = true;
             }
         }
+        is_retained
     }
 }
 
 impl OpenSnapshot {
-    /// Frees retained versions that are sent, for the rest of the slice. Returns whether more are left.
-    fn release(&mut self, steps: &mut Steps) -> bool {
+    fn has_unsent(&self, main: i64) -> bool {
+        (self.handle.first_unsent()..=self.revision).contains(&main)
+    }
+
+    /// Hands the retained versions that are sent to `free`, for the rest of the slice. Returns whether more are left.
+    fn release(&mut self, steps: &mut Steps, mut free: impl FnMut(Record)) -> bool {
         let first_unsent = group_of(self.handle.first_unsent());
         while let Some(mut group) = self.retained.first_entry()
             && *group.key() < first_unsent
@@ -177,7 +214,10 @@ impl OpenSnapshot {
                 return true;
             }
             match group.get_mut().pop() {
-                Some(version) => self.retained_bytes -= version.size_bytes(),
+                Some(version) => {
+                    self.retained_bytes -= version.size_bytes();
+                    free(version.record);
+                }
                 None => drop(group.remove()),
             }
         }
@@ -201,43 +241,72 @@ impl Keyspace {
     }
 
     /// Frees what snapshots no longer need, for the rest of the slice. Returns whether more is left.
-    pub fn release_retained(&mut self, steps: &mut Steps) -> bool {
-        let mut has_more = false;
+    pub(super) fn release_retained(&mut self, steps: &mut Steps) -> bool {
+        let (mut has_more, count) = (false, self.snapshot_count());
         self.snapshots.open.retain_mut(|open| {
-            has_more |= open.release(steps);
+            // With several snapshots, the other holder of a version is usually another one, which counts it.
+            has_more |= open.release(steps, |record| {
+                if count == 1 {
+                    self.dropped.add(record);
+                }
+            });
             let is_gone = open.handle.is_closed() && open.retained.is_empty();
             if is_gone {
                 self.leases.end_walk(open.lease_walk);
             }
             !is_gone
         });
-        if self.snapshots.is_empty() && self.packing.cold.has_skipped {
+        if self.snapshot_count() < count && self.packing.cold.has_skipped {
             self.packing.cold.rewind();
+            self.packing.plan_pass();
         }
         has_more
     }
 
-    /// Charges a wait of writes to each snapshot that retains more than `allowed_bytes`, or to all if they keep values from
-    /// being packed. Ends it if its client has stalled, or if writes have waited enough. Returns whether any of them goes on.
-    pub(crate) fn wait_for_snapshots(&mut self, allowed_bytes: u64, waited: Duration) -> bool {
-        let (mut goes_on, holds_plain) = (
-            false,
-            self.packing.cold.has_skipped && self.packing.untried_bytes > allowed_bytes,
-        );
+    /// Returns the size of the values that snapshots may be keeping from being packed.
+    pub(crate) fn unpacked_for_snapshots_bytes(&self) -> u64 {
+        u64::from(self.packing.cold.has_skipped) * self.packing.untried_bytes
+    }
+
+    /// Presses each snapshot that retains at least `retained_bytes`.
+    pub(crate) fn press_snapshots(&self, retained_bytes: u64) {
+        for open in &self.snapshots.open {
+            if open.retained_bytes >= retained_bytes {
+                open.handle.0.is_pressed.store(true, Ordering::Relaxed);
+            }
+        }
+    }
+
+    /// Charges a wait of writes to each snapshot that retains at least `retained_bytes`. Ends it if its client has stalled,
+    /// or if writes have waited enough. Returns whether any of them goes on.
+    pub(crate) fn wait_for_snapshots(&mut self, retained_bytes: u64, waited: Duration) -> bool {
+        let mut goes_on = false;
         for open in &mut self.snapshots.open {
-            if open.retained_bytes <= allowed_bytes && !holds_plain || open.handle.ended().is_some()
-            {
+            if open.retained_bytes < retained_bytes || open.handle.ended().is_some() {
                 continue;
             }
+            let progress = &open.handle.0;
+            let waited_max = match progress.reads_ahead.load(Ordering::Relaxed) {
+                true => SNAPSHOT_AHEAD_WAIT_MAX,
+                false if progress.is_stalled.load(Ordering::Relaxed) => Duration::ZERO,
+                false => SNAPSHOT_WRITE_WAIT_MAX,
+            };
             open.waited += waited;
-            match open.waited >= SNAPSHOT_WRITE_WAIT_MAX
-                || open.handle.0.is_stalled.load(Ordering::Relaxed)
-            {
+            match open.waited >= waited_max {
                 true => open.handle.end(SnapshotEnded::Budget),
                 false => goes_on = true,
             }
         }
         goes_on
+    }
+
+    /// Notes that no write waits. A snapshot that reads ahead is charged only for the present wait.
+    pub(crate) fn forgive_snapshots(&mut self) {
+        for open in &mut self.snapshots.open {
+            if open.handle.0.reads_ahead.load(Ordering::Relaxed) {
+                open.waited = Duration::ZERO;
+            }
+        }
     }
 
     /// Ends all snapshots, because another state takes the place of this one.

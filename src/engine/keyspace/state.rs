@@ -234,7 +234,7 @@ impl StateWalk {
                 );
             }
             steps.take_many(Steps::of_bytes(record.value_bytes()) + record.expand_steps());
-            let plain = versions.plain(record, &keyspace.codec);
+            let plain = versions.plain(record);
             show(StateVersion::of(key, record, plain.value()), Form::Plain)
         });
         if let Some(revision) = corrupt {

@@ -53,17 +53,16 @@ impl Sweep {
                     deleted.push(key.clone());
                     break;
                 };
-                if !keyspace.snapshots.is_empty() {
-                    steps.take();
-                    keyspace
-                        .snapshots
-                        .retain(key, &record, Some(versions.held()));
-                }
                 keyspace.size_bytes -= version_bytes(&record);
                 keyspace.freed_bytes += stored_version_bytes(&record);
                 keyspace.packing.remove(&record);
                 keyspace.tally.reclaimed += 1;
                 keyspace.tally.swept += 1;
+                let snapshots = &mut keyspace.snapshots;
+                steps.take_many(usize::from(!snapshots.is_empty()));
+                if snapshots.is_empty() || !snapshots.retain(key, &record, Some(versions.held())) {
+                    keyspace.dropped.add(record);
+                }
             }
             ControlFlow::Continue(())
         });

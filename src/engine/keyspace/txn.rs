@@ -19,11 +19,10 @@ use self::earlier::LazyEarlier;
 pub use self::usage::WriteLimit;
 use self::usage::{Measurement, Usage};
 use super::answer;
-use super::codec::Codec;
 use super::compact::Pin;
 use super::effects::Effect;
 use super::leases::Grant;
-use super::record::{Key, Record};
+use super::record::{Form, Key, Record};
 use super::request::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyRange, KeyspaceError, PutRequest,
     RangeRequest, RequestOp, TxnRequest,
@@ -31,10 +30,11 @@ use super::request::{
 use super::revision::View;
 use super::span::Span;
 use super::steps::{COUNT_STEPS, Steps};
+use super::value::Value;
 use super::versions::Versions;
 use super::{Busy, Keyspace};
 use crate::base::LeaseId;
-use crate::base::limits::MOVED_BYTES_MAX;
+use crate::base::limits::{ENTRY_SIZE_BYTES_MAX, MOVED_BYTES_MAX};
 
 /// Steps to take up the next thing to be planned.
 const FRAME_STEPS: usize = 1;
@@ -218,7 +218,7 @@ impl Keyspace {
         let versions = self.keys.find(key)?;
         let record = versions.live_at(main)?;
         Some(Kept {
-            value: answer::value(versions.plain(record, &self.codec)),
+            value: answer::value(record, || versions.after(record)),
             lease: record.lease().0,
         })
     }
@@ -234,7 +234,7 @@ impl Keyspace {
 
 /// Values that `ignore_value` and `ignore_lease` keep.
 struct Kept {
-    value: Bytes,
+    value: Value,
     lease: i64,
 }
 
@@ -253,7 +253,7 @@ fn put_effect(
     if request.ignore_value || request.ignore_lease {
         let kept = present(&key).ok_or(KeyspaceError::KeyNotFound)?;
         if request.ignore_value {
-            value = kept.value;
+            value = kept.value.expand();
         }
         if request.ignore_lease {
             lease = kept.lease;
@@ -492,7 +492,17 @@ impl PlanJob {
                     };
                     self.measure(keyspace, Measurement::of_all(&range, self.revision), steps);
                 }
+                let keeps_value = request.ignore_value;
                 let effect = put_effect(request, |key| self.kept(keyspace, key, steps))?;
+                if let Effect::Put { value, .. } = &effect
+                    && keeps_value
+                {
+                    // Each kept value may be an expanded copy, so the plan must fail before the entry does.
+                    self.usage.kept_bytes += value.len() as u64;
+                    if self.usage.kept_bytes > ENTRY_SIZE_BYTES_MAX && self.keys_max.is_some() {
+                        return Err(KeyspaceError::TooLarge);
+                    }
+                }
                 self.effects.push(effect);
                 self.steps.push(Step::Effect { prev_kv });
             }
@@ -527,7 +537,7 @@ impl PlanJob {
                     value,
                     lease,
                 } if put == key => {
-                    let value = value.clone();
+                    let value = value.clone().into();
                     return Some(Kept {
                         value,
                         lease: *lease,
@@ -664,7 +674,7 @@ impl Probe {
             }
             let versions = keyspace.keys.find(key);
             let live = versions.and_then(|versions| Some((versions, versions.live_at(main)?)));
-            return Some(holds(compare, live, &keyspace.codec, steps));
+            return Some(holds(compare, live, usage, steps));
         }
         let mut stopped: Option<Key> = None;
         let mut all_hold = true;
@@ -681,7 +691,7 @@ impl Probe {
             steps.take_many(value_steps);
             usage.read += 1 + value_steps;
             *found = true;
-            all_hold = holds(compare, Some((versions, record)), &keyspace.codec, steps);
+            all_hold = holds(compare, Some((versions, record)), usage, steps);
             if all_hold {
                 ControlFlow::Continue(())
             } else {
@@ -692,7 +702,7 @@ impl Probe {
             rest.resume_at(key.bytes());
             return None;
         }
-        Some(all_hold && (*found || holds(compare, None, &keyspace.codec, steps)))
+        Some(all_hold && (*found || holds(compare, None, usage, steps)))
     }
 }
 
@@ -700,7 +710,7 @@ impl Probe {
 fn holds(
     compare: &Compare,
     live: Option<(Versions<'_>, &Record)>,
-    codec: &Codec,
+    usage: &mut Usage,
     steps: &mut Steps,
 ) -> bool {
     let record = live.map(|(_, record)| record);
@@ -711,9 +721,18 @@ fn holds(
         CompareTarget::ModRevision(given) => number(Record::main, given),
         CompareTarget::Lease(given) => number(|record| record.lease().0, given),
         CompareTarget::Value(given) => match live {
+            Some((_, record))
+                if !needs_value(compare.result, record.value_bytes(), given.len()) =>
+            {
+                record.value_bytes().cmp(&given.len())
+            }
             Some((versions, record)) => {
-                steps.take_many(record.expand_steps());
-                versions.plain(record, codec).value().cmp(given.as_ref())
+                if record.form() != Form::Plain {
+                    // A compare reads only the shorter of two values, but expands all of a packed one.
+                    usage.read += Steps::of_bytes(record.value_bytes().saturating_sub(given.len()));
+                    steps.take_many(record.expand_steps());
+                }
+                versions.plain(record).value().cmp(given.as_ref())
             }
             // No value compares to anything, not even as different.
             None => return false,
@@ -725,5 +744,14 @@ fn holds(
         CompareResult::Less => order.is_lt(),
         CompareResult::NotEqual => order.is_ne(),
         CompareResult::Unknown => true,
+    }
+}
+
+/// Returns whether the sizes of two values leave the result of their compare open.
+fn needs_value(result: CompareResult, size_bytes: usize, given_bytes: usize) -> bool {
+    match result {
+        CompareResult::Equal | CompareResult::NotEqual => size_bytes == given_bytes,
+        CompareResult::Greater | CompareResult::Less => given_bytes > 0,
+        CompareResult::Unknown => false,
     }
 }

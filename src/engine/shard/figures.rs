@@ -90,7 +90,8 @@ impl Figures {
 }
 
 impl Shard {
-    pub(super) fn figures(&self) -> Figures {
+    #[must_use]
+    pub fn figures(&self) -> Figures {
         let (keyspace, cluster) = (&self.state.keyspace, &self.state.cluster);
         let last = self.raft.last_index().0;
         let lag = |id| {

@@ -50,7 +50,7 @@ impl Shard {
             self.end_costly_cursors(now);
         }
         self.state.reclaim(steps);
-        if self.state.keyspace.snapshot_count() > 0 || self.state.awaits_snapshots {
+        if self.state.keyspace.snapshot_count() > 0 || self.memory.awaits_snapshots {
             self.limit_snapshots(now);
         }
         steps.put_back(for_packing);

@@ -1,5 +1,5 @@
 //! Conversions of protobuf messages to the shard's requests, and of its responses to messages. Values are moved, not
-//! copied.
+//! copied, and packed ones are expanded here.
 //!
 //! Requests must have passed `form`. Keys and values are slices of the connection's receive buffer: copy them to keep
 //! them beyond the response.
@@ -11,6 +11,7 @@ use kontiki_engine::keyspace::request::{
     KeyValue, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseOp,
     SortOrder, SortTarget, TxnRequest, TxnResponse,
 };
+use kontiki_engine::keyspace::value::Value;
 use kontiki_engine::shard::event::{Header, Identity};
 use prost::Message;
 
@@ -228,15 +229,23 @@ fn compare(request: pb::Compare) -> Compare {
     }
 }
 
-/// Converts one version of a key.
+/// Converts one version of a key, and expands its value.
 #[must_use]
 pub fn key_value(kv: KeyValue) -> mvccpb::KeyValue {
+    key_value_with(kv, Value::expand)
+}
+
+#[inline]
+pub(super) fn key_value_with(
+    kv: KeyValue,
+    expand: impl FnOnce(Value) -> Bytes,
+) -> mvccpb::KeyValue {
     mvccpb::KeyValue {
         key: kv.key,
         create_revision: kv.create_revision,
         mod_revision: kv.mod_revision,
         version: kv.version,
-        value: kv.value,
+        value: expand(kv.value),
         lease: kv.lease.0,
     }
 }

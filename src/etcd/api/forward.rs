@@ -495,7 +495,7 @@ fn key_value(kv: mvccpb::KeyValue) -> KeyValue {
         create_revision: kv.create_revision,
         mod_revision: kv.mod_revision,
         version: kv.version,
-        value: kv.value,
+        value: kv.value.into(),
         lease: LeaseId(kv.lease),
     }
 }

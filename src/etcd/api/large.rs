@@ -8,9 +8,7 @@
 use std::collections::VecDeque;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use kontiki_engine::base::limits::{
-    ANSWER_VALUE_SHARED_BYTES_MIN, EDGE_PIECE_BYTES, EDGE_PIECE_KEYS_MAX, READ_WHOLE_BYTES_MAX,
-};
+use kontiki_engine::base::limits::{EDGE_PIECE_BYTES, EDGE_PIECE_KEYS_MAX, READ_WHOLE_BYTES_MAX};
 use kontiki_engine::keyspace::cursor::Cursor;
 use kontiki_engine::keyspace::request::{
     DeleteRangeResponse, KeyRange, KeyValue, RangeResponse, RequestOp, ResponseOp, TxnRequest,
@@ -34,12 +32,12 @@ pub struct Large {
     measured: (usize, usize),
     /// Inner messages that are being measured: the place of each [`Part::Begin`], its field, and the size before it.
     open: Vec<(usize, u32, usize)>,
-    /// Memory that only this response holds, as far as it was measured. Values shared with the keyspace do not count.
+    /// Memory that this response keeps allocated, as far as it was measured. The keyspace may drop its values at any time.
     own_bytes: usize,
     /// Encoded keys of the first part. Their places are freed with that part.
     spent_keys: usize,
-    /// Whether no value is shared with the keyspace.
-    owns_values: bool,
+    /// Plain size of the packed values that it began with, and of the largest of them.
+    packed_bytes: (usize, usize),
     /// Size of the measured part. Once all is measured, size of the part that is left, with the prefix.
     size_bytes: usize,
 }
@@ -111,12 +109,6 @@ impl Large {
         large.add_range(header, range);
         large.parts.push_back(Part::End);
         large
-    }
-
-    /// Counts all values as memory of this response. A response to a write may be a copy that the leader has sent. Call
-    /// it before [`Large::measure`].
-    pub fn own_values(&mut self) {
-        self.owns_values = true;
     }
 
     fn add_range(&mut self, header: Option<pb::ResponseHeader>, range: RangeResponse) {
@@ -206,7 +198,11 @@ impl Large {
                 Some(Part::Encoded(bytes)) => self.size_bytes += bytes.len(),
                 Some(Part::Keys(_, kvs)) => {
                     if let Some(kv) = kvs.as_slice().get(key) {
-                        self.own_bytes += own_bytes(kv, self.owns_values);
+                        self.own_bytes += own_bytes(kv);
+                        if kv.value.is_packed() {
+                            let ((sum, largest), size) = (self.packed_bytes, kv.value.len());
+                            self.packed_bytes = (sum + size, largest.max(size));
+                        }
                         self.size_bytes += field_size(kv.wire_size());
                         self.measured = (place, key + 1);
                     }
@@ -233,9 +229,10 @@ impl Large {
         Ok(false)
     }
 
-    /// Returns the memory that is freed when this response has left.
-    pub fn held_bytes(&self) -> usize {
-        self.own_bytes
+    /// Returns the memory of this response beside a piece of `piece_bytes`. It includes room to expand the next piece.
+    pub fn held_bytes(&self, piece_bytes: usize) -> usize {
+        let (sum, largest) = self.packed_bytes;
+        self.own_bytes + piece_bytes.max(sum.min(EDGE_PIECE_BYTES + largest))
     }
 
     /// Returns the number of bytes that are not encoded.
@@ -264,7 +261,7 @@ impl Large {
             self.parts.push_front(Part::Cursor(cursor));
         }
         if !page.kvs.is_empty() {
-            let own = page.kvs.iter().map(|kv| own_bytes(kv, self.owns_values));
+            let own = page.kvs.iter().map(own_bytes);
             self.own_bytes += own.sum::<usize>() + size_of_val(&*page.kvs);
             self.parts
                 .push_front(Part::Keys(RANGE_KEYS, page.kvs.into_iter()));
@@ -281,7 +278,7 @@ impl Large {
                 Some(Part::Encoded(bytes)) => piece.put_slice(bytes),
                 Some(Part::Keys(tag, kvs)) => {
                     if let Some(kv) = kvs.next() {
-                        self.own_bytes -= own_bytes(&kv, self.owns_values);
+                        self.own_bytes -= own_bytes(&kv);
                         self.spent_keys += 1;
                         message::encode(*tag, &convert::key_value(kv), &mut piece);
                     }
@@ -304,10 +301,9 @@ impl Large {
     }
 }
 
-/// Returns the bytes that a response has copied for this key, without the fields themselves.
-fn own_bytes(kv: &KeyValue, owns_value: bool) -> usize {
-    let shared = !owns_value && kv.value.len() >= ANSWER_VALUE_SHARED_BYTES_MIN;
-    kv.key.len() + if shared { 0 } else { kv.value.len() }
+/// Returns the bytes that a response keeps allocated for this key, without the fields themselves.
+fn own_bytes(kv: &KeyValue) -> usize {
+    kv.key.len() + kv.value.kept_bytes()
 }
 
 /// Keys of a response that were counted so far.
@@ -346,12 +342,14 @@ impl Load {
     }
 
     fn exceeds_in(&mut self, txn: &TxnResponse) -> bool {
-        txn.responses.iter().any(|operation| match operation {
+        let results = txn.responses.iter().map(|operation| match operation {
             ResponseOp::Range { response, .. } => self.exceeds_in_range(response),
             ResponseOp::Put { response, .. } => self.exceeds(response.prev_kvs()),
             ResponseOp::DeleteRange { response, .. } => self.exceeds(&response.prev_kvs),
             ResponseOp::Txn(nested) => self.exceeds_in(nested),
-        })
+        });
+        // Every operation is counted.
+        results.filter(|exceeds| *exceeds).count() > 0
     }
 }
 

@@ -108,7 +108,15 @@ impl Pager {
     /// Returns the most memory that a page takes. A larger one is asked for again, with fewer keys.
     #[must_use]
     pub fn page_bytes_max(&self) -> usize {
-        usize::try_from(self.page_size_bytes.saturating_mul(4)).unwrap_or(usize::MAX)
+        // A sort expands the values of the first page, which is always whole, and of one further key.
+        let sorts_values =
+            [self.sort_target, self.request.sort_target].contains(&SortTarget::Value);
+        let factor = if sorts_values {
+            RANGE_STREAM_FIRST_KEYS as u64 + 1
+        } else {
+            4
+        };
+        usize::try_from(self.page_size_bytes.saturating_mul(factor)).unwrap_or(usize::MAX)
     }
 
     /// Takes the response to the last question.
@@ -185,11 +193,11 @@ impl Pager {
             SortTarget::Version => kvs.sort_by_key(|kv| kv.version),
             SortTarget::Create => kvs.sort_by_key(|kv| kv.create_revision),
             SortTarget::Mod => kvs.sort_by_key(|kv| kv.mod_revision),
-            SortTarget::Value => kvs.sort_by(|one, other| one.value.cmp(&other.value)),
+            SortTarget::Value => kvs.sort_by_cached_key(|kv| kv.value.clone().expand()),
         }
         if self.drops_values {
             for kv in kvs {
-                kv.value = Bytes::new();
+                kv.value = Default::default();
             }
         }
     }
@@ -378,8 +386,12 @@ mod tests {
         check(SortTarget::Version, false, |kv| kv.version);
         check(SortTarget::Create, false, |kv| kv.create_revision);
         check(SortTarget::Mod, false, |kv| kv.mod_revision);
-        check(SortTarget::Value, false, |kv| i64::from(kv.value[0]));
-        check(SortTarget::Value, true, |kv| i64::from(kv.value[0]));
+        check(SortTarget::Value, false, |kv| {
+            i64::from(kv.value.clone().expand()[0])
+        });
+        check(SortTarget::Value, true, |kv| {
+            i64::from(kv.value.clone().expand()[0])
+        });
 
         let request = RangeRequest {
             limit: 5,

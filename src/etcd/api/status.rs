@@ -287,7 +287,7 @@ impl From<Refusal> for Status {
             }
             Refusal::NoSpace => NO_SPACE,
             Refusal::Corrupt => CORRUPT,
-            Refusal::TooLarge => REQUEST_TOO_LARGE,
+            Refusal::TooLarge | Refusal::Keyspace(KeyspaceError::TooLarge) => REQUEST_TOO_LARGE,
             Refusal::Stopped => STOPPED,
             Refusal::Membership(refusal) => refusal.into(),
             Refusal::Auth(error) => error.into(),

@@ -8,6 +8,7 @@ use kontiki_engine::base::ShardId;
 use kontiki_engine::keyspace::auth::AuthError;
 use kontiki_engine::keyspace::events::Event;
 use kontiki_engine::keyspace::request::KeyRange;
+use kontiki_engine::keyspace::value::Value;
 use kontiki_engine::shard::event::{Header, Identity, Refusal};
 use prost::encoding::{self, int64, message};
 
@@ -185,10 +186,12 @@ impl EncodedEvent {
         } else {
             EventType::Put
         };
+        let kv = convert::key_value(event.kv.clone());
+        let expand = |value: Value| value.expand_beside(&event.kv.value, &kv.value);
         let message = mvccpb::Event {
             r#type: kind.into(),
-            kv: Some(convert::key_value(event.kv.clone())),
-            prev_kv: previous.map(convert::key_value),
+            prev_kv: previous.map(|previous| convert::key_value_with(previous, expand)),
+            kv: Some(kv),
         };
         let mut field = Vec::with_capacity(message::encoded_len(EVENTS_TAG, &message));
         message::encode(EVENTS_TAG, &message, &mut field);

@@ -15,7 +15,6 @@ use kontiki_engine::base::limits::{SLICE_STEPS_MAX, SNAPSHOT_BLOB_BYTES, SNAPSHO
 use kontiki_engine::base::{LeaseId, Term};
 use kontiki_engine::checkpoint::CheckpointId;
 use kontiki_engine::keyspace::auth::AuthTable;
-use kontiki_engine::keyspace::codec::Codec;
 use kontiki_engine::keyspace::leases::StoredLease;
 use kontiki_engine::keyspace::packed::HeldVersion;
 use kontiki_engine::keyspace::prefetch::PREFETCH_KEYS_MAX;
@@ -46,12 +45,9 @@ pub struct Exporter {
     sorted: Lowest<Entry>,
     stage: Stage,
     writer: Writer,
-    codec: Codec,
     /// `None` while the file is being measured.
     layout: Option<Layout>,
     unsent_bytes: u64,
-    /// Whether all values so far had their checksum. A restore would give a corrupt one a new checksum.
-    is_intact: bool,
     /// Dropped last: the shard accounts for the versions until the handle in here is gone.
     scope: SnapshotScope,
 }
@@ -108,10 +104,8 @@ impl Exporter {
             sorted: Lowest::new(sort_bytes),
             stage: Stage::Scanning,
             writer: Writer::measure(),
-            codec: Codec::default(),
             layout: None,
             unsent_bytes: 0,
-            is_intact: true,
             scope,
         };
         exporter.put_before_versions();
@@ -239,7 +233,7 @@ impl Exporter {
         let (writer, scope) = (&mut self.writer, &self.scope);
         match &mut self.stage {
             Stage::Versions(round, has_more) => {
-                self.is_intact &= put_versions(round, writer, &self.codec);
+                put_versions(round, writer);
                 let next = match round.as_slice().first() {
                     Some((next, _)) => next.main,
                     None if *has_more => {
@@ -289,7 +283,7 @@ impl Exporter {
                 (output.len() as u64) < self.unsent_bytes
             }
         };
-        if !(is_valid && self.is_intact) {
+        if !is_valid {
             return Err(Changed);
         }
         self.unsent_bytes -= output.len() as u64;
@@ -309,30 +303,23 @@ impl Entry {
     }
 }
 
-/// Writes and drops the next few versions of a round, or fewer if they fill the chunk. Returns whether they were intact.
-fn put_versions(
-    round: &mut std::vec::IntoIter<(Revision, Entry)>,
-    writer: &mut Writer,
-    codec: &Codec,
-) -> bool {
+/// Writes and drops the next few versions of a round, or fewer if they fill the chunk.
+fn put_versions(round: &mut std::vec::IntoIter<(Revision, Entry)>, writer: &mut Writer) {
     let ahead = round.as_slice().iter().take(PREFETCH_KEYS_MAX);
     ahead.clone().for_each(|(_, entry)| entry.held.prefetch());
     ahead.for_each(|(_, entry)| entry.held.prefetch_value());
-    let mut is_intact = true;
     for (revision, entry) in round.take(PREFETCH_KEYS_MAX) {
-        is_intact &= entry.held.is_intact();
+        // A restore would give a corrupt value a new checksum.
+        entry.held.assert_intact();
         writer.add(
             &entry.key(revision).to_bytes(),
             entry.record_bytes as usize,
             |into| {
-                entry
-                    .held
-                    .show(codec, |version| Record::of(version).write(into));
+                entry.held.show(|version| Record::of(version).write(into));
             },
         );
         if writer.output().len() >= SNAPSHOT_CHUNK_BYTES {
             break;
         }
     }
-    is_intact
 }

@@ -5,7 +5,6 @@
 
 use kontiki_engine::base::LeaseId;
 use kontiki_engine::base::checksum::{crc32c, crc32c_joined};
-use kontiki_engine::keyspace::codec::Codec;
 use kontiki_engine::keyspace::leases::StoredLease;
 use kontiki_engine::keyspace::state::StateVersion;
 use kontiki_engine::keyspace::version_scan::{Batch, Hashed, ScanScope};
@@ -24,7 +23,6 @@ pub struct Hasher {
     changes: Checksum,
     leases: Vec<(LeaseId, StoredLease)>,
     record: Vec<u8>,
-    codec: Codec,
 }
 
 /// Checksum of a series of records.
@@ -50,7 +48,6 @@ impl Hasher {
             changes: Checksum::default(),
             leases: Vec::new(),
             record: Vec::new(),
-            codec: Codec::default(),
         }
     }
 
@@ -64,14 +61,14 @@ impl Hasher {
         let record = &mut self.record;
         record.clear();
         for held in &batch.changes {
-            held.show(&self.codec, |change| write(change, record));
+            held.show(|change| write(change, record));
         }
         self.changes.add_bytes(record);
         self.leases.extend(&batch.leases);
         for held in &batch.kept {
             self.sorted.offer(held.without_value().0.revision, || {
                 record.clear();
-                held.show(&self.codec, |version| write(version, record));
+                held.show(|version| write(version, record));
                 (
                     crc32c(record),
                     u32::try_from(record.len()).expect("a version is far below 4 GiB"),

@@ -101,14 +101,14 @@ fn snapshot(keyspace: &mut Keyspace) -> Vec<u8> {
     file
 }
 
-/// Goal: a value that has changed in memory fails the snapshot, before its bytes are handed out.
+/// Goal: a value that has changed in memory ends the process, before its bytes are handed out.
 #[test]
+#[should_panic(expected = "checksum mismatch in the value of revision 2")]
 fn corrupt_value_is_not_saved() {
     let mut keyspace = keyspace(&[vec![put("k", 1_000, 0)]]);
     assert!(keyspace.corrupt_value(b"k", 7));
     let mut write = |_: &[u8]| panic!("a chunk was handed out");
-    let result = Exporter::write_all(&mut keyspace, surroundings(), u64::MAX, &mut write);
-    assert!(result.is_err_and(|error| error.to_string().contains("changed in memory")));
+    Exporter::write_all(&mut keyspace, surroundings(), u64::MAX, &mut write).expect("a panic");
 }
 
 /// Snapshot that is made in short steps.
@@ -307,7 +307,7 @@ fn snapshots_beside_a_checkpoint() {
             change_keys(keyspace);
             // Reclaim lags, so that it also works within a scan.
             keyspace.reclaim(&mut Steps::new(1 + prng.below(120) as usize));
-            keyspace.release_retained(&mut Steps::new(100));
+            keyspace.release_unread(&mut Steps::new(100));
             for (saving, _) in &mut savings {
                 saving.step(keyspace, 20);
             }
@@ -320,7 +320,7 @@ fn snapshots_beside_a_checkpoint() {
         for (saving, expected) in savings {
             assert!(saving.file == expected, "seed {seed}");
         }
-        while keyspace.release_retained(&mut Steps::new(100)) {}
+        while keyspace.release_unread(&mut Steps::new(100)) {}
         assert_eq!(keyspace.snapshot_count(), 0);
     }
 }

@@ -15,6 +15,9 @@ const MEASURE_TURNOVER_BYTES: u64 = 2 * MIB;
 /// See [`HeapUsage::freed_bytes`].
 static FREED_BYTES: AtomicU64 = AtomicU64::new(0);
 
+/// Sum of [`Keyspace::reader_bytes`](kontiki_engine::keyspace::Keyspace::reader_bytes) over all shards.
+static READER_BYTES: AtomicU64 = AtomicU64::new(0);
+
 /// Measurements of the heap for one shard.
 #[derive(Default)]
 pub struct HeapMeter {
@@ -24,6 +27,8 @@ pub struct HeapMeter {
     /// Values of [`heap::thread_turnover_bytes`] and of the shard's freed bytes at that time.
     turnover_bytes: u64,
     freed_bytes: u64,
+    /// Part of [`READER_BYTES`] that this shard has added.
+    reader_bytes: u64,
     /// Held during a pass.
     bypass: Option<CacheBypass>,
 }
@@ -48,6 +53,12 @@ impl HeapMeter {
 
     fn has_turnover(&self) -> bool {
         heap::thread_turnover_bytes() - self.turnover_bytes >= MEASURE_TURNOVER_BYTES
+    }
+
+    /// Publishes the memory that only this shard's readers keep. Returns that of the other shards.
+    pub(super) fn exchange_reader_bytes(&mut self, own_bytes: u64) -> u64 {
+        let before = std::mem::replace(&mut self.reader_bytes, own_bytes);
+        READER_BYTES.fetch_add(own_bytes.wrapping_sub(before), Ordering::Relaxed) - before
     }
 
     /// Completes the measurement that has just returned `used_bytes`.

@@ -79,12 +79,11 @@ impl LargeResponse {
         shard: ShardId,
         source: Source,
         (header, response): (Header, Response),
-        is_write: bool,
     ) -> LargeResponse {
         let sender = Sender::new(edge, own_turns, shard, source, Caller::Member);
         let outlet = Rc::clone(&sender.outlet);
         outlet.held_bytes.set(large::held_bytes_min(&response));
-        let task = Box::pin(sender.send_unary(header, response, is_write));
+        let task = Box::pin(sender.send_unary(header, response));
         LargeResponse { outlet, task }
     }
 
@@ -153,12 +152,7 @@ impl Sender {
         }
     }
 
-    async fn send_unary(
-        mut self,
-        header: Header,
-        mut response: Response,
-        is_write: bool,
-    ) -> Result<(), Status> {
+    async fn send_unary(mut self, header: Header, mut response: Response) -> Result<(), Status> {
         let (mut sort_bytes, mut certain_bytes) = (0, 0);
         for cursor in large::ranges(&mut response).filter_map(|range| range.rest.as_ref()) {
             sort_bytes += cursor.sort_bytes();
@@ -178,7 +172,7 @@ impl Sender {
             while let Some(cursor) = range.rest.take_if(|cursor| cursor.size_bytes().is_none()) {
                 sorted_bytes = sorted_bytes.max(before + cursor.sort_bytes_min());
                 self.check_sort(sorted_bytes)?;
-                // Expanded values are known only now.
+                // Values may have been packed since they were measured.
                 if sorted_bytes > sort_bytes {
                     sorting.set(sorted_bytes);
                 }
@@ -186,10 +180,14 @@ impl Sender {
             }
         }
         self.end_turn();
-        let mut large = Large::new(&self.edge.identity, &header, response);
-        if is_write {
-            large.own_values();
-        }
+        let cursors = large::ranges(&mut response).filter_map(|range| range.rest.as_ref());
+        // The expanded values are freed by now.
+        sorting.set(
+            sorting
+                .bytes()
+                .min(cursors.map(|cursor| cursor.sort_bytes()).sum()),
+        );
+        let large = Large::new(&self.edge.identity, &header, response);
         self.send_message(large).await
     }
 
@@ -241,7 +239,7 @@ impl Sender {
         loop {
             let _pace = self.pace(is_paced).await;
             let is_measured = large.measure()?;
-            self.outlet.held_bytes.set(large.held_bytes());
+            self.outlet.held_bytes.set(large.held_bytes(0));
             if is_measured {
                 break;
             }
@@ -256,7 +254,7 @@ impl Sender {
             let pace = self.pace(is_paced).await;
             let piece = large.next_piece();
             drop(pace);
-            let held_bytes = large.held_bytes() + piece.len();
+            let held_bytes = large.held_bytes(piece.len());
             self.shrink_turn(held_bytes, self.largest_bytes);
             self.outlet.held_bytes.set(held_bytes);
             self.outlet.piece.set(Some(piece));
@@ -267,7 +265,7 @@ impl Sender {
                 false => Poll::Pending,
             })
             .await;
-            self.outlet.held_bytes.set(large.held_bytes());
+            self.outlet.held_bytes.set(large.held_bytes(0));
         }
         Ok(())
     }

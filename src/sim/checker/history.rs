@@ -202,7 +202,8 @@ impl History {
         }
         let change = |event: &Event| Change {
             key: event.kv.key.clone(),
-            value: (!event.deleted).then(|| event.kv.value.clone()),
+            // A handle would keep the version alive as a reader does.
+            value: (!event.deleted).then(|| event.kv.value.clone().expand().to_vec().into()),
             lease: event.kv.lease,
         };
         let changes: Vec<Change> = events.iter().map(change).collect();
@@ -446,6 +447,7 @@ impl History {
             KeyspaceError::KeyNotFound
             | KeyspaceError::LeaseNotFound
             | KeyspaceError::LeaseExists
+            | KeyspaceError::TooLarge
             | KeyspaceError::Limit(_) => false,
         };
         if right {

@@ -228,7 +228,7 @@ impl Run<'_> {
         }
         if request.keys_only {
             for kv in &mut kvs {
-                kv.value = Bytes::new();
+                kv.value = Default::default();
                 kv.lease = LeaseId(0);
             }
         }
@@ -244,13 +244,13 @@ impl Run<'_> {
         let before = self.key(&request.key);
         let main = self.base + 1;
         let kept = before.as_ref().filter(|_| request.ignore_value);
-        let value = kept.map_or(&request.value, |kv| &kv.value).clone();
+        let value = kept.map_or(request.value.clone(), |kv| kv.value.clone().expand());
         let kv = KeyValue {
             key: request.key.clone(),
             create_revision: before.as_ref().map_or(main, |kv| kv.create_revision),
             mod_revision: main,
             version: before.as_ref().map_or(1, |kv| kv.version + 1),
-            value: value.clone(),
+            value: value.clone().into(),
             lease: request.lease,
         };
         self.written.insert(request.key.clone(), Some(kv));
@@ -333,7 +333,7 @@ fn relation(compare: &Compare, kv: &KeyValue) -> bool {
         CompareTarget::Version(version) => kv.version.cmp(version),
         CompareTarget::CreateRevision(revision) => kv.create_revision.cmp(revision),
         CompareTarget::ModRevision(revision) => kv.mod_revision.cmp(revision),
-        CompareTarget::Value(value) => kv.value.cmp(value),
+        CompareTarget::Value(value) => kv.value.clone().expand().cmp(value),
         CompareTarget::Lease(lease) => kv.lease.0.cmp(lease),
     };
     match compare.result {
@@ -353,7 +353,7 @@ fn visible(key: &Bytes, versions: &[Version], revision: i64) -> Option<KeyValue>
         create_revision: version.create,
         mod_revision: version.main,
         version: version.version,
-        value: version.value.clone()?,
+        value: version.value.clone()?.into(),
         lease: version.lease,
     })
 }

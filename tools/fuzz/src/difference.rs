@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kontiki_engine::base::limits::DIFFERENCE_ENTRY_BYTES_MAX;
 use kontiki_engine::base::prng::Prng;
 use kontiki_engine::keyspace::apply::ApplyJob;
-use kontiki_engine::keyspace::codec::Codec;
+use kontiki_engine::keyspace::codec;
 use kontiki_engine::keyspace::difference::Difference;
 use kontiki_engine::keyspace::effects::Effect;
 use kontiki_engine::keyspace::events::{Event, EventReader};
@@ -38,7 +38,7 @@ pub(crate) fn check(data: &[u8]) {
     let mut checksum = u64::from_be_bytes(*checksum);
     if flags & REPAIRS_CHECKSUM != 0 && value_bytes as usize <= DIFFERENCE_ENTRY_BYTES_MAX {
         let mut value = vec![0; value_bytes as usize];
-        if Codec::default().expand(frame, &base, &mut value) {
+        if codec::expand(frame, &base, &mut value) {
             checksum = xxh3_64(&value);
         }
     }
@@ -73,7 +73,7 @@ pub(crate) fn check(data: &[u8]) {
     HEAP.set_limit(usize::MAX).expect("no limit");
     if is_applied {
         assert_eq!(flags & (DELETES_BASE | LACKS_BASE), 0, "there is no base");
-        let value = history(&keyspace).pop().expect("a put").kv.value;
+        let value = history(&keyspace).pop().expect("a put").kv.value.expand();
         assert_eq!(
             (value.len(), xxh3_64(&value)),
             (value_bytes as usize, checksum)
@@ -116,7 +116,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         (REPAIRS_CHECKSUM, b"text without the base; ".repeat(40)),
     ];
     let seed = |(flags, value): (u8, Vec<u8>)| {
-        let frame = Codec::default().compress_verified(&value, &base, value.len() / 2);
+        let frame = codec::compress_verified(&value, &base, value.len() / 2);
         let size = u32::try_from(value.len()).expect("a small value");
         let (size, checksum) = (size.to_be_bytes(), xxh3_64(&value).to_be_bytes());
         [&[flags][..], &size, &checksum, &frame.expect("it shrinks")].concat()

@@ -50,6 +50,7 @@ pub(crate) fn suits(defect: Defect, conditions: &Conditions) -> bool {
                 && conditions.checkpoints.log_bytes_max > 2_000_000
         }
         Defect::RenewalHeldByStream => conditions.lease_checkpoint_interval.is_some(),
+        Defect::ReadersCounted => conditions.setup.limit.is_some_and(|limit| limit.is_budget),
         Defect::LeaseTooLong => conditions.wants_lease_reads,
         Defect::LeaseByOwnFlag => conditions.wants_lease_reads && conditions.has_mixed_flags,
         _ => runbook(defect).is_none_or(|runbook| conditions.runbook == Some(runbook)),

@@ -8,6 +8,8 @@ pub const EDGE_PIECE_BYTES: usize = 256 * KIB as usize;
 pub const EDGE_PIECE_KEYS_MAX: usize = 2_048;
 /// Memory up to which the response to a read is built whole. A larger one becomes a cursor.
 pub const READ_WHOLE_BYTES_MAX: u32 = 256 * KIB as u32;
+/// Memory of the single keys in the response to a transaction, above which further large ones become cursors too.
+pub const TXN_WHOLE_BYTES_MAX: u32 = MIB as u32;
 /// Memory that a shard divides among its running reads: the n-th of them becomes a cursor above an n-th of it.
 pub const SHARD_READS_BYTES: u32 = 4 * MIB as u32;
 /// Memory of one page of a cursor. Soft by one key with its value.

@@ -43,6 +43,8 @@ pub(super) struct Usage {
     pub(super) read: usize,
     /// Keys that are visited without a read: keys to delete, and deleted keys that no compaction has removed.
     pub(super) passed: usize,
+    /// Size of the values that `ignore_value` keeps.
+    pub(super) kept_bytes: u64,
     response_bytes: u64,
 }
 

@@ -2,14 +2,19 @@
 //!
 //! The quota counts plain bytes, and the budget stored ones. Before the budget is exhausted, cold values are packed.
 //!
-//! Readers never cause a rejection. The memory of clients is not part of the measured memory, and cursors that keep
-//! compacted versions are ended when a limit is reached. While such versions are being freed, the limits are a little
-//! higher. The budgets of followers count too: see `followers`.
+//! Readers never cause a rejection: the measured memory has neither that of clients, nor the versions that only readers
+//! keep. While compacted versions are being freed, the limits are a little higher.
 //!
-//! The versions that snapshots retain count towards no limit. If they fill the budget, writes wait, and then those snapshots end.
+//! | module | decides |
+//! |---|---|
+//! | `thresholds` | at which use of a budget each step begins |
+//! | `readers` | when cursors and snapshots must give memory back |
+//! | `followers` | whether a majority has room, and whether a full leader hands over |
+//! | `heap` | when the heap is defragmented |
 
 mod followers;
 pub(super) mod heap;
+mod readers;
 pub(super) mod thresholds;
 
 use std::time::Duration;
@@ -18,6 +23,7 @@ use self::followers::Budgets;
 use self::thresholds::Thresholds;
 use crate::base::Instant;
 use crate::base::limits::{RECLAIM_HEADROOM_DIVISOR, SPACE_WARNING_PERCENT};
+use crate::base::planted::Defect;
 use crate::keyspace::Keyspace;
 use crate::raft::Role;
 use crate::shard::cluster::ClusterChange;
@@ -38,13 +44,15 @@ const ALARM_TIME: Duration = Duration::from_secs(10);
 pub(crate) struct Memory {
     /// Last measurement, without the memory of clients.
     measured_bytes: u64,
-    /// Stored size of the keyspace at that time, with the versions that snapshots retained.
+    /// Stored size of the keyspace at that time, with the versions that only readers kept.
     keyspace_bytes: u64,
     /// Time of the last rejected write. Cleared when a write is accepted, when the memory is well below the budget, and when
     /// this member no longer leads.
     exhausted_at: Option<Instant>,
     /// Whether only the followers lacked room for that write.
     is_for_followers: bool,
+    /// Whether writes wait for the memory that snapshots keep.
+    pub(super) awaits_snapshots: bool,
     /// Time from which the present wait of writes is not yet charged to the snapshots.
     snapshot_wait_since: Option<Instant>,
     /// Times of the last reports: of a rejected write, ended cursors, a near limit, and an exceeded budget.
@@ -56,7 +64,7 @@ pub(crate) struct Memory {
 }
 
 impl Memory {
-    /// Returns the last measurement, corrected by the change of the keyspace since then, without retained versions.
+    /// Returns the last measurement, corrected by the change of the keyspace since then, without what only readers keep.
     pub(in crate::shard) fn allocated_bytes(&self, keyspace: &Keyspace) -> u64 {
         (self.measured_bytes + keyspace.stored_bytes()).saturating_sub(self.keyspace_bytes)
     }
@@ -85,7 +93,7 @@ impl Shard {
     #[inline]
     pub(in crate::shard) fn memory_wait(&self) -> Option<WriteWait> {
         let state = &self.state;
-        if state.awaits_snapshots {
+        if self.memory.awaits_snapshots {
             Some(WriteWait::Snapshot)
         } else if state.heap.holds_writes(&state.keyspace) {
             Some(WriteWait::Defragmentation)
@@ -144,11 +152,16 @@ impl Shard {
     }
 
     pub(in crate::shard) fn memory_measured(&mut self, used_bytes: u64, now: Instant) {
+        self.state.keyspace.check_dropped();
         let (memory, keyspace) = (&mut self.memory, &self.state.keyspace);
         // A tick may repeat the last measurement. The keyspace's growth since then must still count.
         if used_bytes != memory.measured_bytes || used_bytes == 0 {
             memory.measured_bytes = used_bytes;
-            memory.keyspace_bytes = keyspace.stored_bytes() + keyspace.retained_bytes();
+            let reader_bytes = match self.settings.planted.has(Defect::ReadersCounted) {
+                true => 0,
+                false => keyspace.reader_bytes() + keyspace.take_sorted_bytes(),
+            };
+            memory.keyspace_bytes = keyspace.stored_bytes() + reader_bytes;
         }
         let (used_bytes, budget_bytes) =
             (self.memory_used_bytes(), self.settings.memory_budget_bytes);
@@ -249,50 +262,6 @@ impl Shard {
             }
         }
         Err(Refusal::NoSpace)
-    }
-
-    /// Holds writes while the budget is full of versions that snapshots retain or keep from being packed. Ends those
-    /// snapshots after a short wait.
-    #[cold]
-    pub(in crate::shard) fn limit_snapshots(&mut self, now: Instant) {
-        let thresholds = self.thresholds();
-        let used_bytes = self.memory_used_bytes() + self.state.keyspace.retained_bytes();
-        // The member's other shards take these versions for data, so they must be freed before the budget is reached.
-        let has_siblings = !self.settings.prefixes.is_empty();
-        // Under the alarm no write of this shard needs their memory.
-        let is_full = used_bytes >= thresholds.snapshot_wait_bytes
-            && (has_siblings || !self.state.cluster.in_force(AlarmKind::NoSpace));
-        let since = self.memory.snapshot_wait_since;
-        let waited = since.map_or(Duration::ZERO, |since| now.since(since));
-        let state = &mut self.state;
-        state.awaits_snapshots = is_full
-            && state
-                .keyspace
-                .wait_for_snapshots(thresholds.retained_bytes, waited);
-        let has_writes = match self.raft.role() {
-            Role::Leader => !self.requests.writes.is_empty(),
-            _ => state.applier.has_work(),
-        };
-        self.memory.snapshot_wait_since =
-            (state.awaits_snapshots && (has_writes || has_siblings)).then_some(now);
-    }
-
-    /// Ends the cursors that keep compacted versions, if the quota or the budget is reached.
-    #[cold]
-    pub(in crate::shard) fn end_costly_cursors(&mut self, now: Instant) {
-        let size = self.state.keyspace.size_bytes();
-        let is_full = self.settings.quota_bytes.is_some_and(|quota| size >= quota)
-            || size
-                >= self
-                    .capacity_bytes()
-                    .min(self.memory.followers.majority_bytes());
-        let (memory, keyspace) = (&mut self.memory, &mut self.state.keyspace);
-        if is_full
-            && keyspace.end_compacted_cursors()
-            && is_due(&mut memory.ended_at, now, REPORT_INTERVAL)
-        {
-            self.notices.push(Notice::CursorsEnded);
-        }
     }
 }
 

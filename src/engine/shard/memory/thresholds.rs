@@ -13,7 +13,7 @@ use crate::keyspace::cold::MemoryUse;
 pub struct Thresholds {
     pub(super) budget_bytes: u64,
     /// Used memory from which cold values are packed, packing takes most of each turn, and writes wait for it.
-    packing_bytes: [u64; 3],
+    pub(super) packing_bytes: [u64; 3],
     /// Used memory below which the alarm of a rejected write ends.
     pub(super) relieved_bytes: u64,
     /// Memory by which a deletion may exceed the budget. The default budget leaves twice that free.
@@ -22,12 +22,16 @@ pub struct Thresholds {
     pub(super) retained_bytes: u64,
     /// Used and retained memory from which writes wait for a snapshot that retains more.
     pub(super) snapshot_wait_bytes: u64,
+    /// Used and retained memory from which such a snapshot ends at once. Only the writes of other shards get there.
+    pub(super) snapshot_end_bytes: u64,
     /// Holes above which the heap is defragmented. Allocations and holes may exceed the budget by twice that.
     pub(super) waste_bytes: u64,
     /// Memory that a shard may fill in one tick of a defragmentation without any room, so that no write waits for a whole pass.
     pub(super) growth_bytes: u64,
     /// Change of a follower's capacity that it reports at once.
     pub(super) report_bytes: u64,
+    /// Growth of the keyspace that a follower may lack, before its report counts as outdated.
+    pub(super) lag_bytes: u64,
     /// Room that a leader has left when it hands over. A hand-over must also gain that much.
     pub(super) hand_over_bytes: u64,
     /// Room that a member with a smaller budget needs for leadership to return.
@@ -47,9 +51,11 @@ impl Thresholds {
             deletion_bytes: part(6),
             retained_bytes: part(64),
             snapshot_wait_bytes: budget_bytes - 2 * part(64),
+            snapshot_end_bytes: budget_bytes.saturating_add(part(16)),
             waste_bytes: part(16).max(HEAP_WASTE_BYTES_MIN),
             growth_bytes: (part(16) + 1).min(256 << 10),
             report_bytes: part(256),
+            lag_bytes: part(64),
             hand_over_bytes: part(16),
             return_bytes: part(4),
         }

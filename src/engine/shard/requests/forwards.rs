@@ -648,7 +648,7 @@ mod tests {
     /// A response that shows this value.
     fn answered(key: RequestKey, value: &Bytes) -> Answered {
         let kv = KeyValue {
-            value: value.clone(),
+            value: value.clone().into(),
             ..KeyValue::default()
         };
         let response = RangeResponse {

@@ -7,7 +7,8 @@ use super::pending::PendingRequest;
 use super::writes::QueuedWrite;
 use crate::keyspace::Keyspace;
 use crate::keyspace::request::{
-    Compare, CompareTarget, KeyRange, KeyValue, PutRequest, RequestOp, ResponseOp, TxnRequest,
+    Compare, CompareTarget, KeyRange, KeyValue, PutRequest, RequestOp, ResponseOp, SortTarget,
+    TxnRequest,
 };
 use crate::shard::event::{
     LeaseRequest, LeaseResponse, MembershipRequest, Refusal, Response, WriteRequest,
@@ -48,7 +49,7 @@ pub fn request_bytes(request: &WriteRequest) -> u64 {
     }
 }
 
-/// Estimates the bytes of stored values in the response to a write. Ranges count until `visits` are used up.
+/// Estimates the bytes of stored values that a write returns or sorts. Ranges count until `visits` are used up.
 #[must_use]
 pub fn returned_bytes(request: &WriteRequest, keyspace: &Keyspace, visits: &mut u32) -> u64 {
     match request {
@@ -65,7 +66,9 @@ pub fn returned_bytes(request: &WriteRequest, keyspace: &Keyspace, visits: &mut 
 
 fn returned_by_txn(txn: &TxnRequest, keyspace: &Keyspace, visits: &mut u32) -> u64 {
     let mut returned = |operation: &RequestOp| match operation {
-        RequestOp::Range(read) if !read.keys_only && !read.count_only => {
+        RequestOp::Range(read)
+            if !read.count_only && (!read.keys_only || read.sort_target == SortTarget::Value) =>
+        {
             let limit = u64::try_from(read.limit).ok().filter(|limit| *limit > 0);
             keyspace.range_bytes(&read.range, limit.unwrap_or(u64::MAX), visits)
         }

@@ -503,9 +503,11 @@ mod tests {
             outcome.applied.answer.clone()
         };
         let shown = |answer: Option<ApplyResponse>| match answer {
-            Some(ApplyResponse::Put(put)) => put.prev_kv.map(|kv| kv.value),
+            Some(ApplyResponse::Put(put)) => put.prev_kv.map(|kv| kv.value.expand()),
             Some(ApplyResponse::Txn(txn)) => match txn.responses.into_iter().next() {
-                Some(ResponseOp::Put { response, .. }) => response.prev_kv.map(|kv| kv.value),
+                Some(ResponseOp::Put { response, .. }) => {
+                    response.prev_kv.map(|kv| kv.value.expand())
+                }
                 _ => None,
             },
             _ => None,

@@ -19,7 +19,7 @@ use crate::base::limits::SHARD_SENT_RESPONSE_BYTES_MAX;
 use crate::base::planted::Defect;
 use crate::base::{Feature, Index, Term};
 use crate::keyspace::apply::{Applied, ApplyJob, ApplyResponse};
-use crate::keyspace::request::{PutRequest, RequestOp, TxnRequest};
+use crate::keyspace::request::{KeyspaceError, PutRequest, RequestOp, TxnRequest};
 use crate::keyspace::steps::Steps;
 use crate::keyspace::txn::{Plan, PlanJob};
 use crate::keyspace::{Keyspace, auth};
@@ -290,6 +290,10 @@ impl Shard {
         match &mut stage {
             Stage::Plan(plan) => match plan.run(&mut self.state.keyspace, steps) {
                 Some(Ok(plan)) => return self.carry_out(recipient, plan, steps),
+                // Peers know this error in only one form.
+                Some(Err(KeyspaceError::TooLarge)) => {
+                    return self.reject(recipient, Refusal::TooLarge, steps);
+                }
                 Some(Err(refusal)) => return self.reject(recipient, refusal.into(), steps),
                 None => {}
             },

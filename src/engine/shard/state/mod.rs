@@ -38,8 +38,6 @@ pub(crate) struct State {
     /// Whether compaction left versions that could be freed now, or the heap is being defragmented.
     pub(crate) reclaiming: bool,
     pub(crate) heap: Heap,
-    /// Whether writes wait for the memory that snapshots retain.
-    pub(crate) awaits_snapshots: bool,
 }
 
 impl State {
@@ -72,8 +70,7 @@ impl State {
 
     /// Frees what compaction gave up, and then defragments the heap, for what is left of the slice.
     pub(crate) fn reclaim(&mut self, steps: &mut Steps) {
-        let is_releasing =
-            self.keyspace.snapshot_count() > 0 && self.keyspace.release_retained(steps);
+        let is_releasing = self.keyspace.release_unread(steps);
         self.reclaiming =
             is_releasing | self.keyspace.v2_mut().reclaim(steps) | self.keyspace.reclaim(steps)
                 || self.heap.relocate(&mut self.keyspace, steps);

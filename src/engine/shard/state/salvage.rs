@@ -441,12 +441,12 @@ impl Salvage {
 
     fn put_difference(&mut self, difference: &ArchivedDifference, revision: Revision) {
         let (key, lease) = (&difference.key[..], LeaseId(difference.lease.to_native()));
-        let rebuild = |base: &StateVersion<'_>| difference.rebuild(base.value, self.values.codec());
+        let rebuild = |base: &StateVersion<'_>| difference.rebuild(base.value);
         let held = self.keys.get(key);
         let rebuilt = match held {
             Some(live) => self.values.show(key, live, rebuild),
             // A value that compresses by itself may not refer to its base.
-            None => difference.rebuild(&[], self.values.codec()),
+            None => difference.rebuild(&[]),
         };
         if let Some(value) = rebuilt {
             return self.put(key, &value, lease, revision);

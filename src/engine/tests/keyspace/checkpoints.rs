@@ -120,7 +120,7 @@ fn contents(rig: &mut Rig, revision: i64) -> Vec<(Bytes, Bytes)> {
     answer
         .kvs
         .into_iter()
-        .map(|kv| (kv.key, kv.value))
+        .map(|kv| (kv.key, kv.value.expand()))
         .collect()
 }
 

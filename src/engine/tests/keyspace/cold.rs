@@ -128,7 +128,7 @@ fn held_by_a_snapshot() {
     pack_all(rig);
     assert_eq!(forms(&mut rig.keyspace), "pppp");
     drop((scope, scan, batch));
-    rig.keyspace.release_retained(&mut Steps::new(1_000));
+    rig.keyspace.release_unread(&mut Steps::new(1_000));
     pack_all(rig);
     assert_eq!(forms(&mut rig.keyspace), "aaaa");
 }

@@ -194,21 +194,24 @@ fn back_off() {
     assert!(rounds <= 5, "{rounds}");
 }
 
-/// Goal: a leader logs the whole value if its base has changed in memory, or if zstd takes that for a dictionary.
+/// Goal: a leader stops if its base has changed in memory, also if a client has read that value and writes it back.
 #[test]
-fn doubtful_bases() {
+#[should_panic(expected = "checksum mismatch in the value of revision 2")]
+fn corrupt_base() {
     let mut trio = Trio::new();
     let mut value = document(2_000, 1);
     trio.put("k", &value);
     assert!(trio.leader.keyspace.corrupt_value(b"k", 8_000));
-    // A client has read the corrupt value, and writes it back.
     value[1_000] ^= 1;
-    let request = PutRequest {
-        prev_kv: false,
-        ..put("k", &value)
-    };
-    assert_eq!(trio.write(Write::Put(request)), 0);
+    trio.put("k", &value);
+}
 
+/// Goal: a leader logs the whole value if zstd takes its base for a dictionary.
+#[test]
+fn base_like_a_dictionary() {
+    let mut trio = Trio::new();
+    let mut value = document(2_000, 1);
+    trio.put("k", &value);
     value[..4].copy_from_slice(&0xEC30_A437_u32.to_le_bytes());
     assert_eq!([trio.put("k", &value), trio.put("k", &value)], [1, 0]);
 }

@@ -100,7 +100,11 @@ impl State {
                 SortTarget::Version => one.version.cmp(&other.version),
                 SortTarget::Create => one.create_revision.cmp(&other.create_revision),
                 SortTarget::Mod => one.mod_revision.cmp(&other.mod_revision),
-                SortTarget::Value => one.value.cmp(&other.value),
+                SortTarget::Value => one
+                    .value
+                    .clone()
+                    .expand()
+                    .cmp(&other.value.clone().expand()),
             };
             match request.sort_order {
                 SortOrder::Descend => order.reverse(),
@@ -113,7 +117,7 @@ impl State {
         }
         if request.keys_only {
             for kv in &mut kvs {
-                kv.value = Bytes::new();
+                kv.value = Default::default();
                 if request.sort_target != SortTarget::Value {
                     kv.lease = LeaseId(0);
                 }
@@ -131,7 +135,7 @@ impl State {
         let prev = self.at(&request.key, i64::MAX).cloned();
         let value = match &prev {
             Some(prev) if request.ignore_value => prev.value.clone(),
-            _ => request.value.clone(),
+            _ => request.value.clone().into(),
         };
         let kv = KeyValue {
             key: request.key.clone(),
@@ -189,7 +193,7 @@ impl State {
                     CompareTarget::CreateRevision(given) => kv.create_revision.cmp(given),
                     CompareTarget::ModRevision(given) => kv.mod_revision.cmp(given),
                     CompareTarget::Lease(given) => kv.lease.0.cmp(given),
-                    CompareTarget::Value(given) => kv.value.cmp(given),
+                    CompareTarget::Value(given) => kv.value.clone().expand().cmp(given),
                 };
                 match compare.result {
                     CompareResult::Equal => order.is_eq(),

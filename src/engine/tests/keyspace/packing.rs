@@ -225,15 +225,14 @@ fn after_a_load() {
     );
 }
 
-/// Goal: a value that has changed in memory does not become a base.
+/// Goal: a value that has changed in memory stops the member, and does not become a base.
 #[test]
+#[should_panic(expected = "checksum mismatch in the value of revision")]
 fn corrupt_base_is_not_used() {
     let mut trio = with_versions(2_000, PACKING_BATCH_VERSIONS + 1);
     let rig = &mut trio.follower;
     rig.keyspace.corrupt_value(b"k", 8_000);
     pack_all(rig);
-    assert_eq!(forms(&mut rig.keyspace), "ddddddddadddddda");
-    assert_eq!(rig.keyspace.find_corrupt_version(), None);
 }
 
 /// Builds a state of the packed versions of `k`, after `change` has seen each of them.
@@ -282,5 +281,8 @@ fn invalid_chains() {
 fn corrupt_base_ends_a_read() {
     let keyspace = rebuilt(|number, _, value| value[5] ^= u8::from(number == 1));
     let (keyspace, slice) = (keyspace.expect("a state"), 100);
-    let _events = Rig { keyspace, slice }.events(1, &everything());
+    let events = Rig { keyspace, slice }
+        .events(1, &everything())
+        .expect("events");
+    let _value = events[0].kv.value.clone().expand();
 }

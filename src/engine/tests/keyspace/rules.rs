@@ -276,7 +276,7 @@ fn a_read_outlives_a_compaction() {
     let answer = job
         .run(&rig.keyspace, &mut Steps::new(100))
         .expect("three keys");
-    assert!(answer.response.kvs.iter().all(|kv| kv.value == "1"));
+    assert!(answer.response.kvs.iter().all(|kv| kv.value == "1".into()));
     assert_eq!(answer.response.kvs.len(), 3);
     rig.reclaim_all();
     assert_eq!(rig.keyspace.reclaimed_through(), 7);

@@ -64,7 +64,10 @@ fn forwarded_update() {
     let Some((_, Ok(Response::Put(response)))) = group.member(follower).take(number) else {
         panic!("no response");
     };
-    assert_eq!(response.prev_kv.expect("a value").value, document(0));
+    assert_eq!(
+        response.prev_kv.expect("a value").value.expand(),
+        document(0)
+    );
     let saved_bytes = group.member(follower).shard.keyspace().tally().saved_bytes;
     assert!(saved_bytes > VALUE_BYTES as u64 - 100, "{saved_bytes}");
 }
@@ -97,19 +100,6 @@ fn corrupt_followers() {
             );
         }
     }
-}
-
-/// Goal: a leader with a corrupt base stops no follower, even if a client writes the corrupt bit back.
-#[test]
-fn corrupt_leader() {
-    let mut group = with_document();
-    let leader = group.leader();
-    corrupt(&mut group, leader);
-    let value = group.contents(leader).remove(0).1;
-    group.call(leader, put("k", value)).expect("a put");
-    group.run(Duration::from_secs(15));
-    assert!(group.members.values().all(|driver| driver.ended.is_none()));
-    group.assert_same();
 }
 
 /// Goal: a corrupt value reaches no checkpoint, where it would get a new checksum. A restart heals it.

@@ -537,9 +537,11 @@ impl Driver {
             range: everything(),
             ..Default::default()
         })) {
-            (_, Ok(Response::Range(range))) => {
-                range.kvs.into_iter().map(|kv| (kv.key, kv.value)).collect()
-            }
+            (_, Ok(Response::Range(range))) => range
+                .kvs
+                .into_iter()
+                .map(|kv| (kv.key, kv.value.expand()))
+                .collect(),
             other => panic!("not the answer to a range: {other:?}"),
         }
     }

@@ -551,7 +551,7 @@ fn get_all() -> Request {
 
 fn value_of(group: &mut Group, reader: MemberId, read: u32) -> Bytes {
     match group.member(reader).take(read) {
-        Some((_, Ok(Response::Range(range)))) => range.kvs[0].value.clone(),
+        Some((_, Ok(Response::Range(range)))) => range.kvs[0].value.clone().expand(),
         other => panic!("no response to the range: {other:?}"),
     }
 }

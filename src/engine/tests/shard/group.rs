@@ -178,9 +178,11 @@ impl Group {
             ..Default::default()
         });
         match self.call(id, range) {
-            Ok(Response::Range(range)) => {
-                range.kvs.into_iter().map(|kv| (kv.key, kv.value)).collect()
-            }
+            Ok(Response::Range(range)) => range
+                .kvs
+                .into_iter()
+                .map(|kv| (kv.key, kv.value.expand()))
+                .collect(),
             other => panic!("not the answer to a range: {other:?}"),
         }
     }

@@ -28,6 +28,7 @@ mod overdue;
 mod overload;
 mod prefixes;
 mod read_mode;
+mod readers;
 mod reclaim;
 mod renewals;
 mod responses;

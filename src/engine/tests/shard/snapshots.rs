@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kontiki_engine::base::limits::SNAPSHOT_WRITE_WAIT_MAX;
+use kontiki_engine::base::limits::{SNAPSHOT_AHEAD_WAIT_MAX, SNAPSHOT_WRITE_WAIT_MAX};
 use kontiki_engine::keyspace::auth::Change;
-use kontiki_engine::keyspace::codec::Codec;
 use kontiki_engine::keyspace::packed::HeldVersion;
 use kontiki_engine::keyspace::revision::Revision;
 use kontiki_engine::keyspace::snapshots::SnapshotEnded;
@@ -34,9 +33,7 @@ fn begin(driver: &mut Driver) -> Box<BackupSource> {
 }
 
 fn read(driver: &mut Driver, source: &BackupSource) -> Result<Versions, Refusal> {
-    let codec = Codec::default();
-    let show =
-        |held: &HeldVersion| held.show(&codec, |version| (version.revision, version.value[0]));
+    let show = |held: &HeldVersion| held.show(|version| (version.revision, version.value[0]));
     Ok(hold(driver, source)?.iter().map(show).collect())
 }
 
@@ -78,20 +75,20 @@ fn write(driver: &mut Driver, count: usize, byte: u8) {
     }
 }
 
-fn measure(driver: &mut Driver) {
+pub(crate) fn measure(driver: &mut Driver) {
     let keyspace = driver.shard.keyspace();
-    driver.memory_used_bytes = keyspace.stored_bytes() + keyspace.retained_bytes();
+    driver.memory_used_bytes = keyspace.stored_bytes() + keyspace.reader_bytes();
     driver.tick();
 }
 
-fn compact(driver: &mut Driver) {
+pub(crate) fn compact(driver: &mut Driver) {
     let revision = driver.shard.keyspace().committed_revision();
     let physical = true;
     let compacted = driver.call(WriteRequest::Compact { revision, physical }.into());
     assert!(compacted.1.is_ok(), "{compacted:?}");
 }
 
-fn start(configure: impl FnOnce(&mut Settings)) -> Driver {
+pub(crate) fn start(configure: impl FnOnce(&mut Settings)) -> Driver {
     let mut settings = settings();
     configure(&mut settings);
     Driver::start(Disk::default(), settings)
@@ -237,6 +234,66 @@ fn slow_reader_is_ended() {
     assert!(matches!(driver.take(waiting), Some((_, Ok(_)))));
     assert_eq!(source.scope.handle.ended(), Some(SnapshotEnded::Budget));
     assert!(read(&mut driver, &source).is_err());
+}
+
+/// Goal: a snapshot is pressed before any write waits for it, but not while the member has room.
+#[test]
+fn pressed_before_writes_wait() {
+    let mut driver = start(|settings| settings.memory_budget_bytes = LIMIT_BYTES);
+    write(&mut driver, 50, 1);
+    let source = begin(&mut driver);
+    for (count, is_pressed) in [(10, false), (25, true)] {
+        write(&mut driver, count, 2);
+        compact(&mut driver);
+        assert_eq!(source.scope.handle.is_pressed(), is_pressed);
+    }
+}
+
+/// Goal: writes may wait again and again for a snapshot that reads ahead. Only one long wait ends it, and no put fails.
+#[test]
+fn writes_wait_for_a_disk() {
+    let (mut driver, source) = retaining();
+    let handle = &source.scope.handle;
+    handle.note_reading_ahead();
+    let (short, mut budget_bytes) = (SNAPSHOT_AHEAD_WAIT_MAX * 2 / 3, LIMIT_BYTES);
+    for time in [short, short, SNAPSHOT_AHEAD_WAIT_MAX] {
+        assert_eq!(handle.ended(), None);
+        let waiting = fill(&mut driver);
+        driver.now = driver.now + time;
+        measure(&mut driver);
+        // Stands for the memory that the snapshot frees.
+        budget_bytes += LIMIT_BYTES / 20;
+        driver.shard.set_memory_budget(budget_bytes, u64::MAX);
+        measure(&mut driver);
+        driver.settle();
+        assert!(matches!(driver.take(waiting), Some((_, Ok(_)))));
+    }
+    assert_eq!(handle.ended(), Some(SnapshotEnded::Budget));
+}
+
+/// Goal: edits replace no version that a snapshot holds, whose memory would be neither freed nor counted. The history is
+/// packed after the snapshot.
+#[test]
+fn held_history_stays_plain() {
+    let mut driver = start(|_| {});
+    let edit = |driver: &mut Driver, byte| {
+        for number in 0..64 {
+            let mut value = vec![number; VALUE_BYTES];
+            value[0] = byte;
+            driver.call(put(&number.to_string(), value)).1.unwrap();
+        }
+        measure(driver);
+        driver.settle();
+        driver.shard.keyspace().tally().packed
+    };
+    edit(&mut driver, 1);
+    let source = begin(&mut driver);
+    let held = hold(&mut driver, &source).unwrap();
+    assert_eq!(edit(&mut driver, 2), 0);
+    drop((held, source));
+    measure(&mut driver);
+    driver.settle();
+    assert_eq!(driver.shard.keyspace().tally().packed, 64);
 }
 
 /// Goal: no put waits or fails for a stalled client, also before its call has dropped the versions.

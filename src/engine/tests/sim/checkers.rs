@@ -330,7 +330,9 @@ impl Hand {
             create_revision: before.as_ref().map_or(main, |kv| kv.create_revision),
             mod_revision: main,
             version: before.as_ref().map_or(1, |kv| kv.version + 1),
-            value: value.map_or(Bytes::new(), |(number, put)| value_of(number, put, 0)),
+            value: value
+                .map_or(Bytes::new(), |(number, put)| value_of(number, put, 0))
+                .into(),
             ..KeyValue::default()
         };
         Event {
@@ -412,7 +414,7 @@ fn kv(key: &'static str, number: u32, create: i64, main: i64, version: i64) -> K
         create_revision: create,
         mod_revision: main,
         version,
-        value: value_of(number, 0, 0),
+        value: value_of(number, 0, 0).into(),
         ..KeyValue::default()
     }
 }

@@ -144,7 +144,7 @@ fn joined(
         (header.revision, None)
     } else {
         let own = first(own)?;
-        (own.create_revision, Some(own.value))
+        (own.create_revision, Some(own.value.expand()))
     };
     Some(Place {
         queue,

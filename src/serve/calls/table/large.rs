@@ -19,15 +19,15 @@ impl<S: Sink> Calls<S> {
     /// Lets the shard respond to a read with cursors.
     pub(super) fn allow_cursors(&self, request: &mut Request) {
         let allow = |range: &mut RangeRequest| {
-            range.whole_bytes_max = (!range.range.range_end.is_empty()).then(|| {
-                match self.edge.budget.is_half_full(Share::Listings) {
-                    true => READ_WHOLE_BYTES_SHORT,
-                    false => READ_WHOLE_BYTES_MAX,
-                }
+            range.whole_bytes_max = Some(match self.edge.budget.is_half_full(Share::Listings) {
+                true => READ_WHOLE_BYTES_SHORT,
+                false => READ_WHOLE_BYTES_MAX,
             });
         };
         match request {
-            Request::Read(ReadRequest::Range(range)) => allow(range),
+            Request::Read(ReadRequest::Range(range)) if !range.range.range_end.is_empty() => {
+                allow(range)
+            }
             Request::Read(ReadRequest::Txn(txn)) => {
                 for operation in txn.success.iter_mut().chain(&mut txn.failure) {
                     if let RequestOp::Range(range) = operation {
@@ -50,7 +50,6 @@ impl<S: Sink> Calls<S> {
                 .observer
                 .with_user(self.source(slot), &call.caller),
             (header, response),
-            call.is_write,
         );
         self.await_first_piece(slot, large);
     }

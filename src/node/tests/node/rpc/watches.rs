@@ -70,7 +70,7 @@ fn event(main: i64, key: &'static [u8], value: &Bytes) -> Event {
         deleted: false,
         kv: KeyValue {
             key: Bytes::from_static(key),
-            value: value.clone(),
+            value: value.clone().into(),
             mod_revision: main,
             ..KeyValue::default()
         },

@@ -467,7 +467,7 @@ fn key_value() -> KeyValue {
         create_revision: 2,
         mod_revision: 3,
         version: 4,
-        value: Bytes::from_static(b"the value of that key"),
+        value: Bytes::from_static(b"the value of that key").into(),
         lease: LeaseId(5),
     }
 }

@@ -265,7 +265,7 @@ fn nesting() {
 fn large_answers() {
     let value = Bytes::from(vec![1; PEER_FRAME_BYTES_MAX]);
     let kv = KeyValue {
-        value,
+        value: value.into(),
         ..KeyValue::default()
     };
     let answer = PeerMessage::Forwarded {

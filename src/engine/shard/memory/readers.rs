@@ -1,0 +1,78 @@
+//! Cursors and snapshots that keep compacted versions: when they must give that memory back.
+//!
+//! The versions that a cursor pins are part of the keyspace, so it ends when a limit is reached. Those that a snapshot
+//! retains count towards no limit, and it has three stages:
+//!
+//! ```text
+//! it has taken half of the free memory: it reads ahead -> the budget is full: writes wait -> it ends
+//! ```
+
+use std::time::Duration;
+
+use super::{REPORT_INTERVAL, is_due};
+use crate::base::Instant;
+use crate::base::limits::SNAPSHOT_AHEAD_WAIT_MAX;
+use crate::raft::Role;
+use crate::shard::Shard;
+use crate::shard::event::{AlarmKind, Notice};
+
+impl Shard {
+    /// Takes each snapshot through its stages.
+    #[cold]
+    pub(in crate::shard) fn limit_snapshots(&mut self, now: Instant) {
+        let (thresholds, keyspace) = (self.thresholds(), &self.state.keyspace);
+        let has_siblings = !self.settings.prefixes.is_empty();
+        // Under the alarm no write of this shard needs their memory.
+        let used_bytes = match has_siblings || !self.state.cluster.in_force(AlarmKind::NoSpace) {
+            true => self.memory_used_bytes() + keyspace.retained_bytes(),
+            false => 0,
+        };
+        // Once packing lags, the values that it must leave plain count against every snapshot.
+        let [_, lag_bytes, _] = thresholds.packing_bytes;
+        let stops_packing = used_bytes >= lag_bytes
+            && keyspace.unpacked_for_snapshots_bytes() > thresholds.retained_bytes;
+        let room_bytes = thresholds.snapshot_wait_bytes.saturating_sub(used_bytes);
+        let costly_bytes = match stops_packing {
+            true => 0,
+            false => room_bytes.max(thresholds.retained_bytes + 1),
+        };
+        let has_writes = match self.raft.role() {
+            Role::Leader => !self.requests.writes.is_empty(),
+            _ => self.state.applier.has_work(),
+        };
+        let (memory, keyspace) = (&mut self.memory, &mut self.state.keyspace);
+        keyspace.press_snapshots(costly_bytes);
+        // The writes of other shards do not wait.
+        let waited = match memory.snapshot_wait_since {
+            _ if has_siblings && used_bytes >= thresholds.snapshot_end_bytes => {
+                SNAPSHOT_AHEAD_WAIT_MAX
+            }
+            since => since.map_or(Duration::ZERO, |since| now.since(since)),
+        };
+        memory.awaits_snapshots =
+            room_bytes == 0 && keyspace.wait_for_snapshots(costly_bytes, waited);
+        memory.snapshot_wait_since =
+            (memory.awaits_snapshots && (has_writes || has_siblings)).then_some(now);
+        if !has_writes && memory.snapshot_wait_since.is_none() {
+            keyspace.forgive_snapshots();
+        }
+    }
+
+    /// Ends the cursors that keep compacted versions, if the quota or the budget is reached.
+    #[cold]
+    pub(in crate::shard) fn end_costly_cursors(&mut self, now: Instant) {
+        let size = self.state.keyspace.size_bytes();
+        let capacity = self
+            .memory
+            .followers
+            .majority_bytes()
+            .min(self.capacity_bytes());
+        let is_full = size >= self.settings.quota_bytes.unwrap_or(u64::MAX).min(capacity);
+        if is_full
+            && self.state.keyspace.end_compacted_cursors()
+            && is_due(&mut self.memory.ended_at, now, REPORT_INTERVAL)
+        {
+            self.notices.push(Notice::CursorsEnded);
+        }
+    }
+}
