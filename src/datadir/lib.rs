@@ -43,5 +43,6 @@ pub mod removed;
 pub mod restored;
 pub mod segments;
 pub mod self_signed;
+pub mod spool;
 pub mod survey;
 pub mod unreadable;

@@ -218,7 +218,7 @@ pub(super) fn edge_config(
         signed_tokens: signed_tokens.map(Arc::new),
         bcrypt_cost: config.auth.bcrypt_cost,
         watch_notify_interval: config.watch_notify_interval,
-        backups: Backups::default(),
+        backups: Backups::new(config.data_dir.clone()),
         prefixes: prefixes.clone(),
         migration_source: None,
     }

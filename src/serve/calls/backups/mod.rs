@@ -2,6 +2,7 @@
 
 mod hashes;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -23,6 +24,8 @@ const SORT_BUDGET_DIVISOR: u64 = 4;
 pub struct Backups {
     running: Arc<AtomicUsize>,
     pub(super) hashes: Arc<KnownHashes>,
+    /// Directory in which a snapshot may read ahead.
+    pub(super) directory: Option<PathBuf>,
 }
 
 /// Call that is counted among those of all cores.
@@ -35,6 +38,14 @@ impl Drop for Running {
 }
 
 impl Backups {
+    #[must_use]
+    pub fn new(directory: PathBuf) -> Backups {
+        Backups {
+            directory: Some(directory),
+            ..Backups::default()
+        }
+    }
+
     /// Counts a call, unless there are too many.
     pub(super) fn begin(&self) -> Option<Running> {
         let running = Running(Arc::clone(&self.running));

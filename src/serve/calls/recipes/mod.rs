@@ -3,6 +3,7 @@
 //! One task of the core runs them, apart from the connections: after its client has gone, a call still has to leave the queue
 //! of its lock, so that others get their turn.
 
+mod backlog;
 mod election;
 mod hash;
 mod known_passwords;

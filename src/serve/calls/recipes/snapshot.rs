@@ -1,16 +1,16 @@
-//! Snapshot: the shard hands out batches of versions, and background threads write etcd's format. Reads only memory.
+//! Snapshot: the shard hands out batches of versions, and background threads write etcd's format.
 //!
 //! A linearizable read comes first, so that a lagging member catches up. Without a leader the read fails, and the snapshot
 //! is made with a warning: it may be the last copy of the data. Three stages then work on consecutive chunks of the file:
 //!
 //! ```text
-//! a thread encodes -> a thread hashes, and makes the messages -> the connection sends them
+//! a thread encodes -> backlog -> a thread hashes, and makes the messages -> the connection sends them
 //! ```
 
 use std::cell::Cell;
 
 use bytes::Bytes;
-use futures_lite::future::{or, zip};
+use futures_lite::future::{or, try_zip, zip};
 use kontiki_datadir::partial::require_whole;
 use kontiki_engine::base::Instant;
 use kontiki_engine::base::limits::{SNAPSHOT_BLOB_BYTES, SNAPSHOT_CHUNK_BYTES};
@@ -25,13 +25,14 @@ use kontiki_etcd::backup::export::{Chunk, Export, Exporter, Surroundings};
 use kontiki_etcd::backup::part::Part;
 
 use super::Run;
+use super::backlog::Backlog;
 use super::scan::{OffCore, on_thread};
 use crate::budget::{Held, Share};
 use crate::calls::ask::ShardClient;
 use crate::limits::{SNAPSHOT_CONFIRMATION_TIME_MAX, SNAPSHOT_POLL_INTERVAL, SNAPSHOT_STALL_TIME};
 
-/// Chunks in memory: one in each stage, and the messages that the second one makes.
-const CHUNKS_HELD: usize = 4;
+/// Chunks in memory: one in each stage, the messages that the second one makes, and a copy for direct I/O.
+const CHUNKS_HELD: usize = 5;
 
 /// Transfer of one snapshot.
 struct Transfer<'a> {
@@ -40,6 +41,7 @@ struct Transfer<'a> {
     client: ShardClient,
     held: Held,
     sort_bytes: usize,
+    backlog: Backlog,
     /// Time since which messages wait for the client.
     blocked_since: Cell<Option<Instant>>,
 }
@@ -57,7 +59,7 @@ impl Run {
         let (shard, config) = (self.link.place.shard, &self.edge.config);
         let _running = self.begin_backup()?;
         let (source, is_confirmed) = self.begin_snapshot().await?;
-        let (scope, handle) = (source.scope, source.scan.handle().clone());
+        let scope = source.scope;
         let sort_bytes = Exporter::sort_bytes(&scope, config.backups.sort_bytes_max());
         let surroundings = Surroundings {
             term: source.term,
@@ -69,14 +71,17 @@ impl Run {
             client: ShardClient::new(self.edge.clone(), Caller::Member),
             held: self.edge.budget.hold(Share::Backups),
             sort_bytes: sort_bytes as usize,
+            backlog: Backlog::new(config),
             blocked_since: Cell::new(None),
         };
         transfer.book(0, 0);
         let exporter =
             on_thread(move || OffCore::new(Exporter::new(scope, surroundings, sort_bytes)));
-        let sending = transfer.send(exporter.await?, source.scan);
-        let digest = or(sending, transfer.watch(&handle)).await;
-        let digest = digest.map_err(|error| handle.ended().map_or(error, report_end))?;
+        let stages = try_zip(
+            transfer.encode(exporter.await?, source.scan),
+            transfer.send(),
+        );
+        let ((), digest) = or(stages, transfer.watch_disk()).await?;
         let history = if request.is_of_all_shards {
             source.founding
         } else {
@@ -119,25 +124,38 @@ impl Run {
 }
 
 impl Transfer<'_> {
-    /// Sends the file, and returns its digest.
-    async fn send(
+    /// Encodes the file. Afterwards the snapshot no longer depends on the shard.
+    async fn encode(
         &self,
-        exporter: OffCore<Exporter>,
-        scan: Box<SnapshotScan>,
-    ) -> Result<FileDigest, Status> {
-        let (mut exporter, mut scan, mut chunk) = self.next_chunk(exporter, scan).await?;
+        mut exporter: OffCore<Exporter>,
+        mut scan: Box<SnapshotScan>,
+    ) -> Result<(), Status> {
+        let handle = &scan.handle().clone();
+        let encoding = async move {
+            loop {
+                let chunk;
+                (exporter, scan, chunk) = self.next_chunk(exporter, scan).await?;
+                let is_last = chunk.remaining_bytes == 0;
+                self.backlog.push(chunk, handle).await?;
+                if is_last {
+                    return Ok(());
+                }
+            }
+        };
+        let encoded = or(encoding, self.watch_shard(handle)).await;
+        encoded.map_err(|error| handle.ended().map_or(error, report_end))
+    }
+
+    /// Sends the file, and returns its digest.
+    async fn send(&self) -> Result<FileDigest, Status> {
+        let mut chunk = self.backlog.pop().await?;
         let size_bytes = chunk.bytes.len() as u64 + chunk.remaining_bytes;
         tracing::info!(size_bytes, "sending database snapshot to client");
         let mut digest = FileDigest::default();
         while chunk.remaining_bytes > 0 {
-            let (sent, next) = zip(
-                self.send_chunk(chunk, digest),
-                self.next_chunk(exporter, scan),
-            )
-            .await;
-            (digest, (exporter, scan, chunk)) = (sent?, next?);
+            digest = self.send_chunk(chunk, digest).await?;
+            chunk = self.backlog.pop().await?;
         }
-        drop((exporter, scan));
         let digest = self.send_chunk(chunk, digest).await?;
         self.await_client().await;
         tracing::info!(size_bytes, "successfully sent database snapshot to client");
@@ -210,14 +228,22 @@ impl Transfer<'_> {
     }
 
     /// Tells the shard whether the client reads. Fails once the shard has ended the snapshot.
-    async fn watch(&self, handle: &SnapshotHandle) -> Result<FileDigest, Status> {
+    async fn watch_shard(&self, handle: &SnapshotHandle) -> Result<(), Status> {
         let clock = &self.run.edge.clock;
         while handle.ended().is_none() {
             let blocked = self.blocked_since.get().map(|at| clock.now().since(at));
-            handle.note_stall(blocked >= Some(SNAPSHOT_STALL_TIME));
+            handle.note_stall(self.backlog.lacks_file() && blocked >= Some(SNAPSHOT_STALL_TIME));
             clock.sleep(SNAPSHOT_POLL_INTERVAL).await;
         }
         Err(status::STOPPED)
+    }
+
+    /// Fails once the disk has no room for what was read ahead.
+    async fn watch_disk<T>(&self) -> Result<T, Status> {
+        loop {
+            self.run.edge.clock.sleep(SNAPSHOT_POLL_INTERVAL).await;
+            self.backlog.check_room().await?;
+        }
     }
 
     /// Books the peak of the memory so far.

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -17,7 +18,8 @@ import (
 )
 
 // TestSnapshotOfFullMember: at 90 % of the budget, a snapshot completes beside writes and two compactions, and etcd
-// restores the state of its begin. If its client stalls while writes need the memory, it ends, and no put fails.
+// restores the state of its begin. If its client stalls while writes need the memory, no put fails. The snapshot then
+// completes, unless the data is on a memory file system.
 func TestSnapshotOfFullMember(t *testing.T) {
 	const budgetBytes, valueBytes, keys = 256 << 20, 256 << 10, 300
 	newest, subject := member.Newest(t), member.Subject(t)
@@ -65,9 +67,16 @@ func TestSnapshotOfFullMember(t *testing.T) {
 	compact()
 	put(keys)
 	_, err := io.Copy(io.Discard, stream)
+	var disk syscall.Statfs_t
+	member.Must(0, syscall.Statfs(t.TempDir(), &disk))
+	const tmpfs = 0x01021994
+	isRight := err == nil
+	if disk.Type == tmpfs {
+		isRight = strings.Contains(fmt.Sprint(err), "writes need the memory")
+	}
 	// A member resets any stream that stalls for a minute, and its reason is then lost.
 	isReset := strings.Contains(fmt.Sprint(err), "RST_STREAM") && time.Since(begun) > time.Minute
-	if !isReset && !strings.Contains(fmt.Sprint(err), "writes need the memory") {
+	if !isReset && !isRight {
 		t.Errorf("the stalled snapshot: %v", err)
 	}
 }
