@@ -389,7 +389,7 @@ impl Shard {
         }
         self.raft.step(from, message, now, &mut self.outputs);
         self.follow_raft(incoming);
-        if self.awaits_first_responses() {
+        if self.awaits_reports() {
             self.tick_budgets(now);
         }
         self.delays.note_message(&self.raft, from, now);

@@ -2,7 +2,10 @@
 //!
 //! A follower never rejects entries for memory, because the deletion that frees it comes behind them. It reports its
 //! *capacity* instead: the plain size of the keyspace at which its budget is exhausted, because stored sizes differ.
-//! The leader compares that with its own keyspace, so a report stays valid while the follower lags. A voter without a report counts as having room.
+//! The leader compares that with its own keyspace. A voter without a report counts as having room.
+//!
+//! A follower that lags cannot know how well the missing entries pack, so its report may be far too low. If commits wait for
+//! that follower anyway, writes wait for its next report instead of failing.
 //!
 //! A report describes a member, so it outlasts a change of the leader. A new leader does not know yet which followers are
 //! alive. If only their responses can decide whether a write has room, the write waits for them.
@@ -14,15 +17,18 @@ use std::time::Duration;
 
 use super::thresholds::Thresholds;
 use crate::base::planted::Defect;
-use crate::base::{Instant, MemberId};
+use crate::base::{Index, Instant, MemberId};
 use crate::raft::{Role, majority_size, majority_value};
 use crate::shard::Shard;
 use crate::shard::event::{MemoryReport, Notice, PeerMessage};
+use crate::shard::size::request_cost_bytes;
 
 /// Time after which a report is repeated, because it may be lost.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(2);
 /// Longest time for which a full member holds writes after its election, until it knows a successor.
 const FIRST_REPORTS_WAIT: Duration = Duration::from_millis(250);
+/// Time in which a follower that has caught up applies its entries, packs, measures its memory and reports.
+const SETTLING_TIME: Duration = Duration::from_millis(500);
 /// Shortest time between two attempts of a leader to hand over. Writes wait during each.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -33,9 +39,13 @@ pub(crate) struct Budgets {
     /// Last report of this follower to its leader.
     sent: Option<(MemoryReport, Instant)>,
     reports: BTreeMap<MemberId, MemoryReport>,
+    /// The last two indexes at which the size of the keyspace had changed notably, the older first, and the size at the newer.
+    marks: ([Index; 2], u64),
+    /// Followers that lag behind those indexes, or did so within the settling time, with the last time at which they did.
+    lagging: BTreeMap<MemberId, Instant>,
     /// Capacity that enough reachable followers have to form a majority with this leader.
     majority_bytes: Option<u64>,
-    /// Size of the keyspace from which on writes wait for the first responses of followers.
+    /// Size of the keyspace from which on writes wait for the first responses of followers, or for one that lags.
     unsure_bytes: Option<u64>,
     /// Size of the keyspace from which on writes wait for a hand-over.
     hold_bytes: Option<u64>,
@@ -71,6 +81,7 @@ impl Shard {
         }
         self.memory.followers = Budgets {
             since: now,
+            marks: ([self.raft.commit(); 2], self.state.keyspace.size_bytes()),
             reports: std::mem::take(&mut self.memory.followers.reports),
             ..Budgets::default()
         };
@@ -102,6 +113,7 @@ impl Shard {
             let voters = self.other_voters().map(|(id, _)| id);
             let unfit = voters.filter(|id| !self.is_fit_to_lead(*id)).collect();
             self.raft.set_unfit(unfit);
+            self.find_lagging(now);
             self.update_majority_capacity(now);
             self.hand_over_if_full(now);
         } else if let Some(leader) = self.raft.leader() {
@@ -109,10 +121,14 @@ impl Shard {
         }
     }
 
-    /// Returns whether writes wait, because they have room only if certain followers respond to this new leader.
-    pub(in crate::shard) fn awaits_first_responses(&self) -> bool {
+    /// Returns whether writes wait, because they have room only if certain followers respond, or catch up.
+    pub(in crate::shard) fn awaits_reports(&self) -> bool {
         let unsure_bytes = self.memory.followers.unsure_bytes;
-        unsure_bytes.is_some_and(|bytes| self.state.keyspace.size_bytes() >= bytes)
+        unsure_bytes.is_some_and(|bytes| {
+            let next = self.requests.writes.first();
+            let added_bytes = next.map_or(0, |write| request_cost_bytes(&write.request));
+            self.state.keyspace.size_bytes() + added_bytes >= bytes
+        })
     }
 
     /// Returns whether writes wait, because this leader is about to hand over to a member with room.
@@ -156,6 +172,26 @@ impl Shard {
         }
     }
 
+    fn find_lagging(&mut self, now: Instant) {
+        let (keyspace, budgets) = (&self.state.keyspace, &mut self.memory.followers);
+        let budgets_bytes = budgets.reports.values().map(|report| report.budget_bytes);
+        let step_bytes = Thresholds::of(budgets_bytes.min().unwrap_or(u64::MAX)).lag_bytes;
+        let ([_, newer], size_bytes) = budgets.marks;
+        if keyspace.size_bytes().abs_diff(size_bytes) >= step_bytes {
+            budgets.marks = ([newer, keyspace.applied_index()], keyspace.size_bytes());
+        }
+        budgets
+            .lagging
+            .retain(|_, at| now.since(*at) < SETTLING_TIME);
+        for id in &self.raft.membership().voters {
+            let mark = budgets.marks.0[usize::from(budgets.lagging.contains_key(id))];
+            let progress = self.raft.progress(*id).filter(|_| *id != self.raft.id());
+            if progress.is_some_and(|progress| progress.has_responded && progress.matched < mark) {
+                budgets.lagging.insert(*id, now);
+            }
+        }
+    }
+
     fn update_majority_capacity(&mut self, now: Instant) {
         let capacities = self.other_voters().filter_map(|(_, report)| report);
         let least_bytes = capacities.map(|report| report.capacity_bytes).min();
@@ -170,8 +206,14 @@ impl Shard {
     }
 
     /// Returns the capacity of a reachable majority. A voter whose first response may still come counts with `awaited_bytes`.
+    /// So does a voter that lags, if there is no such majority without it.
     fn majority_capacity(&self, awaited_bytes: u64, now: Instant) -> Option<u64> {
-        let Budgets { since, reports, .. } = &self.memory.followers;
+        let Budgets {
+            since,
+            reports,
+            lagging,
+            ..
+        } = &self.memory.followers;
         let capacity = |id: &MemberId| {
             if *id == self.raft.id() {
                 return Some(u64::MAX);
@@ -191,7 +233,13 @@ impl Shard {
                 Some(awaited_bytes)
             }
         };
-        majority_value(self.raft.membership().voters.iter().map(capacity))
+        let voters = &self.raft.membership().voters;
+        let current = voters.iter().filter(|id| !lagging.contains_key(id));
+        let needs_lagging = current.filter_map(capacity).count() < majority_size(voters.len());
+        majority_value(voters.iter().map(|id| {
+            let is_awaited = needs_lagging && lagging.contains_key(id);
+            capacity(id).map(|bytes| if is_awaited { awaited_bytes } else { bytes })
+        }))
     }
 
     /// Hands over shortly before the budget is exhausted, so that no write fails.

@@ -32,8 +32,8 @@ pub enum WriteWait {
     LargerLeader,
     /// This leader is about to hand over, because its files are deleted.
     IntactLeader,
-    /// Only the first responses of followers can tell whether a majority has room.
-    FirstResponses,
+    /// Only followers that have yet to respond or to catch up can tell whether a majority has room.
+    Reports,
     /// This prefix shard lacks current users and roles.
     Auth,
     /// The announcement of a large forward leaves at the end of this turn.
@@ -95,8 +95,8 @@ impl Shard {
             WriteWait::LargerLeader
         } else if self.awaits_intact_leader() {
             WriteWait::IntactLeader
-        } else if self.awaits_first_responses() {
-            WriteWait::FirstResponses
+        } else if self.awaits_reports() {
+            WriteWait::Reports
         } else if !self.has_auth() {
             WriteWait::Auth
         } else if requests.announcement.is_unsent() {

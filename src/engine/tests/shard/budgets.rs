@@ -255,6 +255,37 @@ fn learners_do_not_count() {
     }
 }
 
+/// Goal: a put waits for a new voter that has yet to pack the history. It fails only if that voter is really full.
+#[test]
+fn lagging_follower_is_not_full() {
+    for (is_edited, expected) in [(true, Ok(())), (false, Err(Refusal::NoSpace))] {
+        let mut cluster = start(&[LARGE]);
+        let mut value = random_value(VALUE_BYTES as usize);
+        for edit in 0..120 {
+            value[0] = edit;
+            let fresh = (!is_edited).then(|| random_value(VALUE_BYTES as usize));
+            let request = put("k", fresh.unwrap_or_else(|| value.clone()));
+            cluster.call(FIRST, request).0.expect("room");
+        }
+        let add = MembershipRequest::Add {
+            id: SECOND,
+            peer_urls: vec!["http://second:2380".into()],
+            is_learner: false,
+        };
+        cluster.group.ask(FIRST, add.into());
+        let mut settings = settings_of(SECOND.0, 0, 1 << 20);
+        settings.memory_budget_bytes = SMALL;
+        let second = Driver::recover(Disk::default(), settings);
+        cluster.group.members.insert(SECOND, second);
+        cluster.lose(|_, _, message| matches!(message, PeerMessage::Raft { records, .. } if !records.is_empty()));
+        cluster.run(700);
+        let number = cluster.group.ask(FIRST, put("k", "late"));
+        cluster.run(200);
+        cluster.heal();
+        assert_eq!(cluster.wait(FIRST, number).0.map(drop), expected);
+    }
+}
+
 /// Goal: the other memory of followers counts while it lasts, also if reports are lost. A raised budget counts too.
 #[test]
 fn reports_follow_the_memory() {
