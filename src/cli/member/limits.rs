@@ -44,9 +44,9 @@ impl MemoryLimit {
             "" => "0::/\n1:memory:/",
             groups => groups,
         };
-        let files = groups.lines().flat_map(limit_files);
-        // "max" means no limit and is no number.
-        let limits = files.filter_map(|file| read(&file).trim().parse().ok());
+        let limits = groups
+            .lines()
+            .filter_map(|line| group_limit(line, &mut read));
         let bytes = limits.chain(commit_limit).fold(total, u64::min);
         MemoryLimit { bytes, errors }
     }
@@ -90,29 +90,41 @@ fn machine_bytes() -> u64 {
     machine.totalram * u64::from(machine.mem_unit)
 }
 
-/// Returns the files for one line of `/proc/self/cgroup` (`id:controllers:path`), from the group up to the root. In a
-/// container the path may be the host's; then only the root's files exist.
-fn limit_files(group: &str) -> Vec<PathBuf> {
-    let mut parts = group.splitn(3, ':').skip(1);
-    let (Some(controllers), Some(path)) = (parts.next(), parts.next()) else {
-        return Vec::new();
-    };
+/// Returns the lowest limit for one line of `/proc/self/cgroup` (`id:controllers:path`), from the group up to the root.
+/// In a container the path may be the host's; then only the root's files exist.
+fn group_limit(line: &str, read: &mut impl FnMut(&Path) -> String) -> Option<u64> {
+    let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
+    let is_v1 = controllers.split(',').any(|name| name == "memory");
     let (mount, names): (_, &[_]) = match controllers {
         // Above `memory.high` the kernel throttles the process. Without swap, that stops a member as surely as a kill.
         "" => ("sys/fs/cgroup", &["memory.max", "memory.high"]),
-        v1 if v1.split(',').any(|name| name == "memory") => {
-            ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
-        }
-        _ => return Vec::new(),
+        _ if is_v1 => ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"]),
+        _ => return None,
     };
     let groups = Path::new(path.trim_start_matches('/')).ancestors();
-    groups
-        .flat_map(|group| {
-            names
-                .iter()
-                .map(move |name| Path::new(mount).join(group).join(name))
+    let groups = Vec::from_iter(groups.map(|group| Path::new(mount).join(group)));
+    let inherited = is_v1.then(|| inherited_limit(&groups, read)).flatten();
+    let files = groups
+        .iter()
+        .flat_map(|group| names.iter().map(|name| group.join(name)));
+    // "max" means no limit and is no number.
+    let limits = files.filter_map(|file| read(&file).trim().parse().ok());
+    limits.chain(inherited).min()
+}
+
+/// Returns the limit that version 1 derives from all groups above a process, also from those outside its container.
+/// Version 2 has no such figure.
+fn inherited_limit(groups: &[PathBuf], read: &mut impl FnMut(&Path) -> String) -> Option<u64> {
+    // The first file suffices. For each of these files, the kernel sums the statistics of all groups below it.
+    groups.iter().find_map(|group| {
+        let statistics = read(&group.join("memory.stat"));
+        let mut lines = statistics.lines();
+        lines.find_map(|line| {
+            line.strip_prefix("hierarchical_memory_limit ")?
+                .parse()
+                .ok()
         })
-        .collect()
+    })
 }
 
 #[cfg(test)]
@@ -158,6 +170,22 @@ mod tests {
             600,
         );
         check(&[("memory/a/memory.limit_in_bytes", "500\n")], 500);
+    }
+
+    /// Goal: with version 1, the limit of a parent group counts although a container cannot see that group.
+    #[test]
+    fn hidden_parent_limit_was_ignored() {
+        const UNLIMITED: &str = "9223372036854771712\n";
+        let stat =
+            "cache 1\nhierarchical_memory_limit 400\nhierarchical_memsw_limit 800\ntotal_cache 2\n";
+        // The container's own group is the root of its mount.
+        let own = ("memory/memory.limit_in_bytes", UNLIMITED);
+        check(&[own, ("memory/memory.stat", stat)], 400);
+        let unlimited = format!("cache 1\nhierarchical_memory_limit {UNLIMITED}");
+        check(&[own, ("memory/memory.stat", &unlimited)], 1_024_000);
+        // A group inside the container.
+        let root = ("memory/memory.stat", unlimited.as_str());
+        check(&[root, ("memory/a/b/memory.stat", stat)], 400);
     }
 
     /// Goal: without `/proc`, the machine's memory and a container's limit still count.
