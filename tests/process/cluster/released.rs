@@ -3,6 +3,8 @@
 //! An archive is named for the commit that wrote it. A new one comes with each release whose format differs. No test
 //! may depend on the age of an archive: a continuous backup gets an explicit `--retention`.
 
+mod v0_5;
+
 use std::path::Path;
 use std::sync::Arc;
 
@@ -25,9 +27,13 @@ type Members<'a> = &'a [(&'a str, &'a str, u16)];
 /// Returns a group of `count` members that are not started, with the files of an archive in its directory.
 fn unpack(archive: &str, count: usize, flags: &[&str]) -> Group {
     let group = Group::prepare("released", count, flags);
+    unpack_into(archive, &group);
+    group
+}
+
+fn unpack_into(archive: &str, group: &Group) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/process/cluster/released");
     kontiki_harness::archive::unpack(&path.join(archive), group.home()).expect(archive);
-    group
 }
 
 /// Starts this version on the directories of an archive. Of three members, two must serve before the third starts.
