@@ -151,6 +151,37 @@ fn benchmark_and_generators_of_cb80554e() {
     check("lost.json", &[&["put", "262"], &["10.77.0.5", "lost:"]]);
 }
 
+/// Goal: the results of `run`, of `benchmark --baseline` and of `benchmark --workload`, as 9ddc1afb wrote them, give the
+/// same figures.
+#[test]
+fn run_and_benchmarks_of_9ddc1afb() {
+    for (file, words) in [
+        ("run.json", ["/registry/pods/", "78", "7.82"]),
+        ("benchmark-baseline.json", ["12.2", "floor", "3.63"]),
+        ("benchmark-workload.json", ["workload.", "15.3", "p50,"]),
+    ] {
+        let report = printed(["report", "--verbose", file]);
+        assert!(has_line(&report, &words), "{words:?}: {report}");
+    }
+}
+
+/// Goal: a workload file that 9ddc1afb has captured, and one with every key and unit, keep their meaning. A later version
+/// may print further lines.
+#[test]
+fn workloads_of_9ddc1afb() {
+    for (name, expected) in [
+        ("workload", include_str!("../workloads/workload.printed")),
+        ("by-hand", include_str!("../workloads/by-hand.printed")),
+    ] {
+        let file = format!("../workloads/{name}.yaml");
+        let text = printed(["run", &file, "--print-workload"]);
+        let mut lines = text.lines();
+        for line in expected.lines() {
+            assert!(lines.any(|own| own == line), "{line}: {text}");
+        }
+    }
+}
+
 /// Goal: runs of one load and label are named by their files, and the sentence compares their p50.
 #[test]
 fn equal_labels_are_told_apart() {

@@ -368,6 +368,22 @@ fn benchmark_guards_a_fleet() {
     }
 }
 
+/// Goal: a benchmark of 9ddc1afb serves as the baseline of a relative bound.
+#[test]
+fn benchmark_baseline_of_9ddc1afb() {
+    // The number of members decides the connections, which are part of the load.
+    let cluster = Cluster::start(3);
+    let saved = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/results/benchmark-baseline.json"
+    );
+    let flags = format!("--yes --rate-max 100 --baseline {saved} --require p50<1e6x,p50<1e-6x");
+    let text = exits(1, &mut benchmark(&cluster, &flags));
+    contains(&text, "p50<1e-6x is not met: put has ");
+    contains(&text, "against 15.4 ms");
+    assert!(!text.contains("p50<1e6x is not met"), "{text}");
+}
+
 /// Goal: neither Ctrl-C nor a kill leaves keys behind.
 #[test]
 fn interrupted_benchmark() {

@@ -286,6 +286,19 @@ fn baseline_of_fe540ff2() {
     contains(&text, "p99<1e-6x is not met: put has ");
 }
 
+/// Goal: a run of a workload file, as 9ddc1afb saved it, serves as the baseline of a relative bound.
+#[test]
+fn baseline_of_9ddc1afb() {
+    let cluster = Cluster::start(1);
+    let tests = concat!(env!("CARGO_MANIFEST_DIR"), "/tests");
+    let line = format!(
+        "run {tests}/workloads/workload.yaml --scale 2 --total 100 --baseline {tests}/results/run.json --require"
+    );
+    cluster.measure(&format!("{line} put:p50<1e6x"));
+    let text = exits(1, &mut cluster.load(&format!("{line} put:p50<1e-6x")));
+    contains(&text, "against 7.82 ms");
+}
+
 /// Goal: while the source of a migration serves the requests, a result has neither the name nor the metrics of the copy.
 #[test]
 fn copy_of_a_migration() {
