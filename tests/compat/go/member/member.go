@@ -169,6 +169,8 @@ type Options struct {
 	// Prepare makes the data directory before the first start, with the flags that name the member and its cluster. Without
 	// it, the member begins empty.
 	Prepare func(directory string, cluster []string)
+	// BeforeLast runs before the last member of a cluster starts, when all other members serve.
+	BeforeLast func(others []*Member)
 }
 
 // Member is one running server.
@@ -236,6 +238,9 @@ func ClusterOf(t testing.TB, kind Kind, count int, options Options) []*Member {
 		own := options
 		if options.FlagsOf != nil {
 			own.Flags = append(options.FlagsOf(i), options.Flags...)
+		}
+		if options.BeforeLast != nil && i == count-1 {
+			options.BeforeLast(allReady(t, processes[:i]))
 		}
 		processes[i] = launch(t, kind, one, own)
 	}

@@ -1,8 +1,10 @@
 package operate
 
 import (
+	"bytes"
 	"context"
 	"crypto/sha256"
+	"encoding/json"
 	"fmt"
 	"io/fs"
 	"maps"
@@ -26,22 +28,74 @@ const (
 	// editsPerStep is the least number of acknowledged edits between two steps of an upgrade.
 	editsPerStep = 40
 	newerData    = "the data directory was written by a newer version"
+
+	levelSeries = "kontiki_feature_level"
+	// oldestLevel is the lowest feature level at which a downgrade holds a cluster.
+	oldestLevel = 12
+	// differencesLevel is the feature level from which members log differences.
+	differencesLevel = 13
 )
 
-// releases returns the last release, and the program under test.
-func releases(t *testing.T) (old, current member.Kind) {
-	old, current = member.Subject(t), member.Subject(t)
-	if old.Binary = os.Getenv("KONTIKI_RELEASED_BIN"); old.Binary == "" {
-		t.Skip("KONTIKI_RELEASED_BIN is not set")
-	}
-	return old, current
+// release is a program, with the highest feature level that it knows and the format of an identity at that level.
+type release struct {
+	member.Kind
+	level  float64
+	format int
 }
 
-func replaceProgram(t *testing.T, m *member.Member, kind member.Kind) {
+// releases returns the last release, and the program under test.
+func releases(t *testing.T) (old, current release) {
+	released := member.Subject(t)
+	if released.Binary = os.Getenv("KONTIKI_RELEASED_BIN"); released.Binary == "" {
+		t.Skip("KONTIKI_RELEASED_BIN is not set")
+	}
+	return probeRelease(t, released), probeRelease(t, member.Subject(t))
+}
+
+// probeRelease starts a lone member, which logs its highest level before its first put.
+func probeRelease(t *testing.T, kind member.Kind) release {
+	m := member.Start(t, kind, member.Options{})
+	defer m.Stop(t)
+	client, ctx := connect(t, m)
+	member.Must(client.Put(ctx, "key", "value"))
+	level := scrape(m.URL()).values[levelSeries]
+	if level < oldestLevel {
+		t.Fatalf("%s has feature level %v", kind.Binary, level)
+	}
+	return release{kind, level, identityFormat(m)}
+}
+
+func identityFormat(m *member.Member) int {
+	var identity struct{ Format int }
+	// A checksum follows the JSON.
+	text := member.Must(os.ReadFile(filepath.Join(m.DataDir, "identity")))
+	member.Must(0, json.NewDecoder(bytes.NewReader(text)).Decode(&identity))
+	return identity.Format
+}
+
+func replaceProgram(t *testing.T, m *member.Member, program release) {
 	t.Helper()
 	m.Stop(t)
-	m.Kind = kind
+	m.Kind = program.Kind
 	m.Restart(t)
+}
+
+// replaceAll gives the members another program, one at a time, with edits after each.
+func replaceAll(t *testing.T, e *editor, members []*member.Member, program release) {
+	t.Helper()
+	for _, m := range members {
+		replaceProgram(t, m, program)
+		e.awaitEdits(t)
+	}
+}
+
+func downgrade(t *testing.T, m *member.Member, action pb.DowngradeRequest_DowngradeAction) {
+	request := &pb.DowngradeRequest{Action: action}
+	if action == pb.DowngradeRequest_ENABLE {
+		request.Version = "3.6"
+	}
+	client, ctx := connect(t, m)
+	member.Must(pb.NewMaintenanceClient(client.ActiveConnection()).Downgrade(ctx, request))
 }
 
 // editor changes a few bytes of a document with each put, in the background.
@@ -126,27 +180,28 @@ func savedBytes(t *testing.T, m *member.Member) float64 {
 	return values["kontiki_value_put_bytes_total"] - values["kontiki_value_logged_bytes_total"]
 }
 
-func checkWholeValues(t *testing.T, e *editor, members ...*member.Member) {
+// checkLevel fails unless the members have a feature level after further edits, and log values as that level allows.
+func checkLevel(t *testing.T, e *editor, level float64, members ...*member.Member) {
 	t.Helper()
 	e.awaitEdits(t)
 	for _, m := range members {
-		if saved := savedBytes(t, m); saved != 0 {
+		awaitSeries(t, m, levelSeries, level, level)
+		if level >= differencesLevel {
+			awaitDifferences(t, m)
+		} else if saved := savedBytes(t, m); saved != 0 {
 			t.Fatalf("%s has logged differences that save %v bytes", m.Address, saved)
 		}
-		awaitSeries(t, m, "kontiki_feature_level", 12, 12)
 	}
 }
 
-func awaitDifferences(t *testing.T, members ...*member.Member) {
+func awaitDifferences(t *testing.T, m *member.Member) {
 	t.Helper()
-	for _, m := range members {
-		member.Await(t, func() error {
-			if saved := savedBytes(t, m); saved < editsPerStep*documentBytes {
-				return fmt.Errorf("differences save only %v bytes at %s", saved, m.Address)
-			}
-			return nil
-		})
-	}
+	member.Await(t, func() error {
+		if saved := savedBytes(t, m); saved < editsPerStep*documentBytes {
+			return fmt.Errorf("differences save only %v bytes at %s", saved, m.Address)
+		}
+		return nil
+	})
 }
 
 func fileHashes(directory string) map[string][sha256.Size]byte {
@@ -161,7 +216,7 @@ func fileHashes(directory string) map[string][sha256.Size]byte {
 }
 
 // checkRefusal fails unless each command of the old release that opens the directory rejects it, and changes no file.
-func checkRefusal(t *testing.T, old member.Kind, directory, message string) {
+func checkRefusal(t *testing.T, old release, directory, message string) {
 	t.Helper()
 	before := fileHashes(directory)
 	client, peer := "http://"+member.FreeAddress(t), "http://"+member.FreeAddress(t)
@@ -184,26 +239,51 @@ func checkRefusal(t *testing.T, old member.Kind, directory, message string) {
 	}
 }
 
-// TestUpgradeUnderEdits: a rolling upgrade and its rollback lose no edit. Differences are logged only after the last member
-// is upgraded, and from then on the last release refuses every directory.
+// TestUpgradeUnderEdits: a rolling upgrade and its rollback lose no edit. The feature level rises only after the last member
+// is upgraded, and from then on the last release refuses every directory. Without a new level, all members can go back.
 func TestUpgradeUnderEdits(t *testing.T) {
 	t.Parallel()
 	old, current := releases(t)
-	members := member.Cluster(t, old, 3)
+	members := member.Cluster(t, old.Kind, 3)
 	e := startEditor(t, members)
-	for _, kind := range []member.Kind{current, old, current} {
+	for _, m := range members {
+		awaitSeries(t, m, levelSeries, old.level, old.level)
+	}
+	for _, program := range []release{current, old, current} {
 		for i, m := range members[:2] {
-			replaceProgram(t, m, kind)
-			if e.awaitEdits(t); kind == current {
-				checkWholeValues(t, e, members[:i+1]...)
+			replaceProgram(t, m, program)
+			if e.awaitEdits(t); program == current {
+				checkLevel(t, e, old.level, members[:i+1]...)
 			}
 		}
 	}
-	// Only a leader of this version could log a difference.
+	// Only a leader of this version could raise the level.
 	member.Await(t, func() error { return moveLeader(t, members, members[0]) })
-	checkWholeValues(t, e, members[:2]...)
+	checkLevel(t, e, old.level, members[:2]...)
 	replaceProgram(t, members[2], current)
-	awaitDifferences(t, members...)
+	checkLevel(t, e, current.level, members...)
+	if current.level == old.level {
+		checkRollback(t, e, old, members)
+	} else {
+		checkNoRollback(t, e, old, members)
+	}
+}
+
+// checkRollback fails unless the old release takes over all members, with and without a checkpoint of this version.
+func checkRollback(t *testing.T, e *editor, old release, members []*member.Member) {
+	t.Helper()
+	members[0].Checkpoint(t)
+	replaceAll(t, e, members, old)
+	checkLevel(t, e, old.level, members...)
+	e.stop()
+	for _, m := range members {
+		e.checkHistory(t, m)
+	}
+}
+
+// checkNoRollback fails unless the old release refuses the directory of each member, which then still has all edits.
+func checkNoRollback(t *testing.T, e *editor, old release, members []*member.Member) {
+	t.Helper()
 	e.stop()
 	for _, m := range members {
 		m.Kill(t)
@@ -227,39 +307,60 @@ func moveLeader(t *testing.T, members []*member.Member, to *member.Member) error
 	return err
 }
 
+// TestUpgradeAtOldestLevel: a cluster that a downgrade holds at the oldest feature level is upgraded and rolled back at that
+// level. The end of the downgrade raises it to the highest.
+func TestUpgradeAtOldestLevel(t *testing.T) {
+	t.Parallel()
+	old, current := releases(t)
+	// A member that has not started keeps the level from rising.
+	hold := func(others []*member.Member) { downgrade(t, others[0], pb.DowngradeRequest_ENABLE) }
+	options := member.Options{AdvertiseOwnURL: true, Flags: []string{"--bootstrap-with-majority"}, BeforeLast: hold}
+	members := member.ClusterOf(t, old.Kind, 3, options)
+	e := startEditor(t, members)
+	for _, program := range []release{current, old, current} {
+		replaceAll(t, e, members, program)
+		if program == current {
+			checkLevel(t, e, oldestLevel, members...)
+			members[0].Checkpoint(t)
+		}
+	}
+	downgrade(t, members[0], pb.DowngradeRequest_CANCEL)
+	checkLevel(t, e, current.level, members...)
+	e.stop()
+	for _, m := range members {
+		e.checkHistory(t, m)
+	}
+}
+
 // TestUpgradeWithDowngradeEnabled: a downgrade keeps the way back open for all members, also for one that this version has
-// added. After its end, the last release refuses the directory of a forced new cluster too.
+// added. After its end, a new level closes that way, also in the directory of a forced new cluster.
 func TestUpgradeWithDowngradeEnabled(t *testing.T) {
 	t.Parallel()
 	old, current := releases(t)
-	first := member.Cluster(t, old, 1)[0]
-	downgrade := func(action pb.DowngradeRequest_DowngradeAction, version string) {
-		client, ctx := connect(t, first)
-		member.Must(pb.NewMaintenanceClient(client.ActiveConnection()).Downgrade(ctx, &pb.DowngradeRequest{Action: action, Version: version}))
-	}
-	downgrade(pb.DowngradeRequest_ENABLE, "3.6")
+	first := member.Cluster(t, old.Kind, 1)[0]
+	downgrade(t, first, pb.DowngradeRequest_ENABLE)
 	replaceProgram(t, first, current)
 	client, ctx := connect(t, first)
 	peerURL := "http://" + member.FreeAddress(t)
 	member.Must(client.MemberAddAsLearner(ctx, []string{peerURL}))
 	members := []*member.Member{first, first.Join(t, peerURL, member.Options{AdvertiseOwnURL: true})}
 	e := startEditor(t, members[:1])
-	checkWholeValues(t, e, members...)
-	for _, kind := range []member.Kind{old, current} {
-		for _, m := range members {
-			replaceProgram(t, m, kind)
-			e.awaitEdits(t)
-		}
-	}
-	checkWholeValues(t, e, members...)
-	downgrade(pb.DowngradeRequest_CANCEL, "")
-	awaitDifferences(t, members...)
+	checkLevel(t, e, old.level, members...)
+	replaceAll(t, e, members, old)
+	replaceAll(t, e, members, current)
+	checkLevel(t, e, old.level, members...)
+	downgrade(t, first, pb.DowngradeRequest_CANCEL)
+	checkLevel(t, e, current.level, members...)
 	e.stop()
 	e.checkHistory(t, first)
 
-	downgrade(pb.DowngradeRequest_ENABLE, "3.6")
+	downgrade(t, first, pb.DowngradeRequest_ENABLE)
 	members[1].Stop(t)
-	checkRefusal(t, old, members[1].DataDir, newerData)
+	if current.level == old.level {
+		prints(t, "nothing is lost", old.Binary, "verify", "--data-dir", members[1].DataDir)
+	} else {
+		checkRefusal(t, old, members[1].DataDir, newerData)
+	}
 	first.Stop(t)
 	// This start makes the new cluster, whose first checkpoint keeps the level, and then fails at a port that is taken.
 	taken := httptest.NewServer(nil)
@@ -269,5 +370,7 @@ func TestUpgradeWithDowngradeEnabled(t *testing.T) {
 	if !strings.Contains(out, "the only member of a new cluster") {
 		t.Fatal(out)
 	}
-	prints(t, `"format":7`, "cat", filepath.Join(first.DataDir, "identity"))
+	if format := identityFormat(first); format != current.format {
+		t.Fatalf("the identity has format %d, want %d", format, current.format)
+	}
 }
