@@ -53,7 +53,7 @@ pub const EDGE_CONNECTIONS_BYTES_MIN: u64 = 16 * MIB;
 pub const EDGE_TLS_UNSENT_BYTES: usize = 64 * KIB as usize;
 /// Step in which a core tells the other cores about the memory of its clients.
 pub const EDGE_HELD_STEP_BYTES: u64 = 64 * KIB;
-/// Multiple of that memory up to which all its shares together admit new connections and large sorted reads.
+/// Multiple of that memory up to which all its shares together admit waiting calls and large sorted reads.
 pub const EDGE_SPARE_FACTOR: u64 = 2;
 /// HTTP/2 flow control: what one stream may send before its memory is booked.
 pub const EDGE_STREAM_WINDOW_BYTES: u32 = 64 * KIB as u32;

@@ -73,10 +73,11 @@ impl Edge {
             self.notes.rejected(address, &error);
             return None;
         }
+        // Other shares do not count, so that unread responses cannot lock an operator out.
         if !self.budget.admits(
             Share::Connections,
             EDGE_CONNECTION_BYTES as u64,
-            Urgency::Low,
+            Urgency::Normal,
         ) {
             let error = "client connections exceed their memory budget: raise --memory-budget-bytes, or find the \
                          client that leaks connections";

@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use h2::client::ResponseFuture;
-use kontiki_engine::shard::event::{LeaseResponse, Request, Response, WriteRequest};
+use kontiki_engine::keyspace::request::{DeleteRangeResponse, KeyValue};
+use kontiki_engine::shard::event::{LeaseResponse, ReadRequest, Request, Response, WriteRequest};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_replica::limits::EDGE_CONGESTED_REQUESTS;
 use kontiki_serve::limits::{EDGE_STALL_MS_MAX, EDGE_STREAMS_MAX};
 use kontiki_serve::rpc::EdgeConfig;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::support::{Core, call, finish, frame, head, run, settle, with_time};
 
@@ -115,6 +117,63 @@ fn renewals_and_probes_have_a_reserve() {
         )
         .await
         .message::<pb::StatusResponse>();
+    });
+}
+
+/// Goal: an operator connects, inspects the member and frees space, while an unread response exceeds all shares together.
+#[test]
+fn unread_response_locked_operators_out() {
+    const DELETE: &str = "/etcdserverpb.KV/DeleteRange";
+    run(async {
+        let config = EdgeConfig {
+            held_bytes_max: 16 << 20,
+            ..EdgeConfig::default()
+        };
+        let core = Core::start(config, |request| {
+            Some(Ok(match request {
+                Request::Write(WriteRequest::DeleteRange(deletion)) => {
+                    let kv = KeyValue {
+                        value: vec![7; 1 << 20].into(),
+                        ..KeyValue::default()
+                    };
+                    Response::DeleteRange(DeleteRangeResponse {
+                        deleted: 60,
+                        prev_kvs: vec![kv; if deletion.prev_kv { 60 } else { 0 }],
+                    })
+                }
+                Request::Write(WriteRequest::Compact { .. }) => Response::Compact,
+                Request::Write(_) => Response::Alarm(Vec::new()),
+                Request::Read(ReadRequest::Range(_)) => Response::Range(Default::default()),
+                _ => Response::Status(Box::default()),
+            }))
+        });
+        let deletion = |prev_kv| pb::DeleteRangeRequest {
+            key: "a".into(),
+            range_end: "z".into(),
+            prev_kv,
+        };
+        let (mut greedy, _) = core.client().await;
+        let (_unread, mut stream) = greedy.send_request(head(DELETE), false).unwrap();
+        stream.send_data(frame(&deletion(true)), true).unwrap();
+        settle().await;
+
+        for path in ["/metrics", "/health?serializable=true"] {
+            let (mut stream, _) = core.connect(1 << 16);
+            let (request, mut page) = (format!("GET {path} HTTP/1.0\r\n\r\n"), String::new());
+            stream.write_all(request.as_bytes()).await.unwrap();
+            stream.read_to_string(&mut page).await.unwrap();
+            assert!(page.starts_with("HTTP/1.0 200"), "{path}: {page}");
+        }
+        let (client, _) = core.client().await;
+        for reply in [
+            call(&client, "/etcdserverpb.Maintenance/Status", &()).await,
+            call(&client, "/etcdserverpb.Maintenance/Alarm", &()).await,
+            call(&client, "/etcdserverpb.KV/Compact", &()).await,
+            call(&client, DELETE, &deletion(false)).await,
+        ] {
+            assert_eq!(reply.code, 0, "{reply:?}");
+        }
+        assert!(core.edge.held_bytes() > 48 << 20);
     });
 }
 
