@@ -45,8 +45,12 @@ pub const EDGE_IDLE_CALLS_MAX: usize = 4;
 /// Memory of an idle connection, and what TLS adds to it.
 pub const EDGE_CONNECTION_BYTES: usize = 4 * KIB as usize;
 pub const EDGE_TLS_BYTES: usize = 8 * KIB as usize;
-/// Further memory that is counted for a connection with HTTP/1.1.
-pub const EDGE_HTTP1_BYTES: usize = 24 * KIB as usize;
+/// Further memory of an HTTP/1.1 connection during a request, without its body.
+pub const EDGE_HTTP1_REQUEST_BYTES: usize = 28 * KIB as usize;
+/// The same after the head of a stream, with its call.
+pub const EDGE_HTTP1_STREAM_BYTES: usize = 4 * KIB as usize;
+/// The same after an upgrade.
+pub const EDGE_WEBSOCKET_BYTES: usize = 6 * KIB as usize;
 /// Memory for connections under any budget, so that an operator can connect.
 pub const EDGE_CONNECTIONS_BYTES_MIN: u64 = 16 * MIB;
 /// Encrypted bytes that the TLS library keeps while the socket is full.
@@ -107,6 +111,11 @@ pub const EDGE_TICK_MS: u64 = 1_000;
 pub const EDGE_HTTP1_HEAD_BYTES_MAX: usize = 64 * KIB as usize;
 /// Headers in such a head. The HTTP library clears room for all of them with every request, 2 ns for each.
 pub const EDGE_HTTP1_HEADERS_MAX: usize = 2_048;
+/// Headers that [`EDGE_HTTP1_REQUEST_BYTES`] includes, and the memory of each further header.
+pub const EDGE_HTTP1_HEADERS_SMALL: usize = 24;
+pub const EDGE_HTTP1_HEADER_BYTES: usize = 112;
+/// Bytes that the HTTP library gets in one read. A read that fills its buffer of 8 KiB would make that grow.
+pub const EDGE_HTTP1_READ_BYTES_MAX: usize = 8 * KIB as usize - 1;
 /// An HTTP/1.1 request with a body of this size or more is the last of its connection. The same as Go's.
 pub const EDGE_HTTP1_BODY_BYTES_MAX: u64 = 256 * KIB;
 /// Read and dropped after the last response over HTTP/1.1, so that the client can finish its request and read it.

@@ -88,6 +88,8 @@ impl Held {
         let urgency = match share {
             // A new watch cannot wait. So a client alone gets the whole share, and the reserve lies above it.
             Share::Watches => Urgency::High,
+            // Idle connections may fill the share, and their requests need room then.
+            Share::Connections => Urgency::High,
             Share::Waiting => Urgency::Low,
             _ => Urgency::Normal,
         };

@@ -52,7 +52,7 @@ pub(crate) enum Share {
     Waiting,
     /// Whole requests that are received before their turn. They get only what all other shares leave free.
     Loans,
-    /// State of connections, with that of TLS.
+    /// State of connections, with that of TLS, and of their request or stream over HTTP/1.1.
     Connections,
     /// Bytes that connections have read and not handled, or written and not sent.
     Buffers,
@@ -175,7 +175,9 @@ impl Budget {
         let bytes_max = self.bytes_max(share);
         let bytes_max = match (urgency, share) {
             (Urgency::High, Share::Calls) => bytes_max + EDGE_URGENT_BYTES,
-            (Urgency::High, Share::Watches) => bytes_max + self.reserve_bytes(share),
+            (Urgency::High, Share::Watches | Share::Connections) => {
+                bytes_max + self.reserve_bytes(share)
+            }
             (Urgency::High, Share::Writes) => EDGE_WRITE_RESPONSES_FACTOR * bytes_max,
             (Urgency::High, Share::Buffers) => bytes_max + bytes_max / EDGE_BUFFERS_SHORT_DIVISOR,
             (_, Share::Loans) => return self.total_bytes() + more <= bytes_max,
@@ -300,9 +302,10 @@ impl Held {
 
     /// Counts `bytes` from now on. Returns false, and changes nothing, if the share has no room for them.
     pub(crate) fn try_set(&self, bytes: usize) -> bool {
-        // A write has been applied before its response is counted. A leak of watches must not stop HTTP streams.
+        // A write has been applied before its response is counted. A leak of watches must not stop HTTP streams,
+        // nor a leak of connections their requests.
         let urgency = match self.share {
-            Share::Writes | Share::Watches => Urgency::High,
+            Share::Writes | Share::Watches | Share::Connections => Urgency::High,
             _ => Urgency::Normal,
         };
         let more = bytes.saturating_sub(self.bytes()) as u64;

@@ -10,7 +10,7 @@ use kontiki_runtime::io::doorbell::store_waker;
 
 use super::edge::Edge;
 use crate::budget::{Held, Share, Urgency};
-use crate::limits::{EDGE_CONNECTION_BYTES, EDGE_HTTP1_BYTES, EDGE_TLS_BYTES};
+use crate::limits::{EDGE_CONNECTION_BYTES, EDGE_TLS_BYTES};
 use crate::observe::counters::count;
 
 /// Facts about a connection that its listener and its handshake have decided.
@@ -110,11 +110,6 @@ pub(crate) struct Admission {
 }
 
 impl Admission {
-    /// Counts the buffers that the HTTP/1.1 library keeps.
-    pub(crate) fn count_http1(&self) {
-        self.held.add(EDGE_HTTP1_BYTES);
-    }
-
     fn count_memory(&self, client: &Client) {
         let tls_bytes = if client.has_tls { EDGE_TLS_BYTES } else { 0 };
         self.held.set(EDGE_CONNECTION_BYTES + tls_bytes);

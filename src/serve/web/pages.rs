@@ -54,8 +54,8 @@ pub(crate) struct PageRequest<'a> {
     pub(crate) origin: Option<&'a str>,
     /// Value of `Content-Type`; empty for none.
     pub(crate) content_type: &'a str,
-    /// Set if each piece of a stream becomes a chunk of HTTP/1.1.
-    pub(crate) is_chunked: bool,
+    /// Set if the request has its connection to itself, and each piece of a stream becomes a chunk.
+    pub(crate) is_http1: bool,
 }
 
 /// Response to a request for a page.

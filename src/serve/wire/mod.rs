@@ -194,6 +194,14 @@ impl<IO: Duplex> Wire<IO> {
         }
     }
 
+    /// Puts consumed bytes back before the unread ones.
+    pub(crate) fn put_back(&mut self, bytes: &[u8]) {
+        if !bytes.is_empty() {
+            self.input = [bytes, self.unread()].concat().into();
+            (self.consumed, self.filled) = (0, self.input.len());
+        }
+    }
+
     /// Calls `read` with the unread bytes, and consumes those that it removes.
     pub(crate) fn read_with<T>(&mut self, read: impl FnOnce(&mut &[u8]) -> T) -> T {
         let mut unread = &self.input[self.consumed..self.filled];

@@ -1,5 +1,8 @@
 //! Watches of a real member beside large revisions, compactions and clients that read late.
 
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+
 use kontiki_harness::client::{CallStream, Client, block_on};
 use kontiki_harness::messages::watch_request::RequestUnion;
 use kontiki_harness::messages::*;
@@ -59,6 +62,33 @@ async fn put_all(client: &Client, keys: &[String]) -> i64 {
     };
     let response: TxnResponse = client.call(TXN, &txn).await.expect("a transaction");
     response.header.expect("a header").revision
+}
+
+/// Goal: a quiet watch over HTTP/1.1 keeps no buffer of its request, however large that was.
+#[test]
+fn quiet_watches_kept_their_request_buffers() {
+    const COUNT: usize = 200;
+    let mut group = Group::prepare("quiet-watches", 1, &[]);
+    group.start_missing();
+    let body = r#"{"create_request":{"key":"YQ=="}}"#;
+    let (padding, size) = ("a".repeat(60_000), body.len());
+    let request = format!(
+        "POST /v3/watch HTTP/1.1\r\nHost: h\r\nA: {padding}\r\nContent-Length: {size}\r\n\r\n{body}"
+    );
+    let watch = |_| {
+        let mut stream = TcpStream::connect(group.options[0].client_address()).unwrap();
+        stream.write_all(request.as_bytes()).unwrap();
+        let mut lines = BufReader::new(&stream).lines();
+        assert!(lines.any(|line| line.unwrap().contains(r#""created":true"#)));
+        stream
+    };
+    let resident = || group.metric(0, "process_resident_memory_bytes");
+    // The first requests load code, and fill the allocator's caches.
+    let (_first, _) = (Vec::from_iter((0..20).map(watch)), resident());
+    let before = resident();
+    let _watches = Vec::from_iter((0..COUNT).map(watch));
+    let growth = (resident() - before) as usize / COUNT;
+    assert!(growth < padding.len(), "{growth} bytes for each watch");
 }
 
 /// Goal: live and resumed watches get each event once and in order, whether a large revision has all, some or none of their

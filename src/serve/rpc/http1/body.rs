@@ -16,7 +16,12 @@ use crate::web::http::Refusal;
 /// The body of a response.
 pub(super) enum ResponseBody {
     Whole(Option<Bytes>),
-    Pieces { pieces: Pieces, _serving: Serving },
+    Pieces {
+        pieces: Pieces,
+        _serving: Serving,
+    },
+    /// The library sends only the head, and is dropped then.
+    Stream,
 }
 
 impl Body for ResponseBody {
@@ -30,6 +35,7 @@ impl Body for ResponseBody {
         let next = match &mut *self {
             ResponseBody::Whole(bytes) => bytes.take(),
             ResponseBody::Pieces { pieces, .. } => ready!(pieces.stream.as_mut().poll_next(cx)),
+            ResponseBody::Stream => return Poll::Pending,
         };
         Poll::Ready(next.map(|bytes| Ok(Frame::data(bytes))))
     }
@@ -47,6 +53,7 @@ impl Body for ResponseBody {
                 .size_bytes
                 .map(SizeHint::with_exact)
                 .unwrap_or_default(),
+            ResponseBody::Stream => SizeHint::default(),
         }
     }
 }

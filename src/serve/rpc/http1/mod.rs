@@ -4,13 +4,16 @@
 //! connection whose client stalls is closed. An idle one stays, unless connections are scarce. Requests that no path
 //! sees, such as malformed ones, end their connection with etcd's response. After an upgrade, the connection carries one
 //! call as a WebSocket.
+//!
+//! The library's state and buffers take most of a connection's memory. So they exist only from the first byte of a request
+//! to the end of its response, or to the head of a stream.
 
 mod body;
 mod line;
 mod progress;
 mod upgrade;
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::error::Error;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -20,14 +23,16 @@ use std::rc::Rc;
 use std::task::{Poll, ready};
 use std::time::Duration;
 
+use futures_lite::future::or;
 use http::{HeaderName, HeaderValue, Method, StatusCode, Version, header};
 use hyper::body::{Body, Incoming};
+use hyper::rt::Write;
 use hyper::server::conn::http1::Builder;
 use hyper::service::service_fn;
 use kontiki_runtime::io::client_stream::Duplex;
 
 use self::body::ResponseBody;
-use self::line::Line;
+use self::line::{Line, Stream};
 use self::progress::{Phase, Progress, Serving};
 use crate::budget::Share;
 use crate::budget::stall::StallClock;
@@ -36,11 +41,12 @@ use crate::calls::connections::Client;
 use crate::calls::edge::Edge;
 use crate::limits::{
     EDGE_HTTP1_HEAD_BYTES_MAX, EDGE_HTTP1_HEADERS_MAX, EDGE_HTTP1_IDLE_MS_MAX,
-    EDGE_HTTP1_LINGER_BYTES_MAX, EDGE_HTTP1_LINGER_MS_MAX, EDGE_TICK_MS,
+    EDGE_HTTP1_LINGER_BYTES_MAX, EDGE_HTTP1_LINGER_MS_MAX, EDGE_HTTP1_REQUEST_BYTES,
+    EDGE_HTTP1_STREAM_BYTES, EDGE_TICK_MS, EDGE_WEBSOCKET_BYTES,
 };
 use crate::observe::counters::count;
-use crate::web::gateway::{self, WebSocketCall};
-use crate::web::http::{self as rules, Refusal};
+use crate::web::gateway::{self, Pieces, WebSocketCall};
+use crate::web::http::{self as rules, Page, Refusal};
 use crate::web::pages::{PageRequest, Pages, Reply};
 use crate::wire::Wire;
 
@@ -54,6 +60,8 @@ struct Service {
     left_body: Cell<bool>,
     /// Call that follows the response to an upgrade.
     upgraded: Cell<Option<WebSocketCall>>,
+    /// Stream that follows the head of its response.
+    stream: RefCell<Option<Stream>>,
 }
 
 /// Serves a connection that does not speak HTTP/2.
@@ -61,50 +69,54 @@ pub(super) async fn serve<IO>(wire: Wire<IO>, edge: Rc<Edge>, admission: Admissi
 where
     IO: Duplex + 'static,
 {
-    admission.count_http1();
-    let requests = Rc::new(Service {
+    let service = Service {
         edge: Rc::clone(&edge),
         upgraded: Cell::new(None),
+        stream: RefCell::new(None),
         address: client.address,
         pages: Pages::new(Rc::clone(&edge), &client),
-        progress: Rc::default(),
+        progress: Rc::new(Progress::new(edge.budget.hold(Share::Connections))),
         left_body: Cell::new(false),
-    });
-    let service = service_fn(|request| {
-        let requests = Rc::clone(&requests);
-        // Before the library reads the body.
-        let serving = Serving::begin(&requests.progress);
-        async move { requests.serve(request, serving).await }
-    });
-    let mut connection = Builder::new()
-        .header_read_timeout(None)
-        // A script that closes its sending side after the request still wants the answer.
-        .half_close(true)
-        // Scripts look for headers as etcd writes them.
-        .title_case_headers(true)
-        // Otherwise the library copies each chunk, and keeps the room of the largest.
-        .writev(true)
-        .max_buf_size(EDGE_HTTP1_HEAD_BYTES_MAX)
-        .max_header_size(EDGE_HTTP1_HEAD_BYTES_MAX)
-        .max_headers(EDGE_HTTP1_HEADERS_MAX)
-        .serve_connection(Line::new(wire, Rc::clone(&requests.progress)), service);
+    };
+    let mut line = Line::new(wire, Rc::clone(&service.progress));
+    let stalled = async {
+        await_stall(&edge, &admission, &service.progress).await;
+        Err(io::ErrorKind::TimedOut.into())
+    };
+    let Ok(refusal) = or(service.serve_all(&mut line), stalled).await else {
+        return;
+    };
+    if refusal.is_some() {
+        count(&edge.counters().expelled);
+    }
+    let upgraded = service.upgraded.take();
+    let is_client_sending = refusal.is_some()
+        || upgraded.is_some()
+        || service.left_body.get()
+        || !line.wire.unread().is_empty();
+    if let Some(call) = upgraded {
+        service.progress.held.set(EDGE_WEBSOCKET_BYTES);
+        // Boxed, so that other connections do not carry its state.
+        Box::pin(call.serve(&edge, &admission, &mut line.wire)).await;
+    }
+    let closing = async {
+        // Ignore errors: the client closed the connection first.
+        let _ = close(&mut line.wire, refusal, is_client_sending).await;
+    };
+    let linger = Duration::from_millis(EDGE_HTTP1_LINGER_MS_MAX);
+    or(closing, edge.clock.sleep(linger)).await;
+}
+
+/// Completes when the client has stalled, or has been idle while connections are scarce.
+async fn await_stall(edge: &Edge, admission: &Admission, progress: &Progress) {
     let idle = Duration::from_millis(EDGE_HTTP1_IDLE_MS_MAX);
     let tick = Duration::from_millis(EDGE_TICK_MS);
     let mut timer = edge.clock.sleep(tick);
-    requests
-        .progress
-        .stall
-        .set(StallClock::started(edge.clock.now()));
-    let (mut stopping, mut is_parked, mut is_resting) = (false, false, false);
-    let ended = poll_fn(|cx| {
-        if !stopping && admission.is_stopping(cx) {
-            stopping = true;
-            Pin::new(&mut connection).graceful_shutdown();
-        }
-        if let Poll::Ready(ended) = Pin::new(&mut connection).poll(cx) {
-            return Poll::Ready(Some(ended));
-        }
-        let progress = &requests.progress;
+    progress.stall.set(StallClock::started(edge.clock.now()));
+    let (mut is_parked, mut is_resting) = (false, false);
+    poll_fn(|cx| {
+        // Has the task woken for a shutdown, and for the loss of the leader.
+        admission.is_stopping(cx);
         if is_parked && !progress.is_between_requests() || is_resting && !progress.is_resting() {
             // The time of a request begins with its first byte.
             (is_parked, is_resting) = (false, false);
@@ -121,9 +133,9 @@ where
                 // A late response is no stall of the client. The next turn checks whether the client has gone.
                 progress.phase.set(Phase::Calling);
                 cx.waker().wake_by_ref();
-            } else if is_over && (!is_parked || are_connections_scarce(&edge)) {
+            } else if is_over && (!is_parked || are_connections_scarce(edge)) {
                 // An idle connection stays if it can: a close races with the next request, which many clients do not retry.
-                return Poll::Ready(None);
+                return Poll::Ready(());
             }
             is_resting = progress.is_resting();
             if !is_resting {
@@ -133,33 +145,6 @@ where
         Poll::Pending
     })
     .await;
-    let Some(ended) = ended else {
-        return;
-    };
-    let refusal = ended.as_ref().err().and_then(refusal);
-    if refusal.is_some() {
-        count(&edge.counters().expelled);
-    } else if ended.is_err() {
-        return;
-    }
-    let parts = connection.into_parts();
-    let mut wire = parts.io.into_wire();
-    let upgraded = requests.upgraded.take();
-    let is_client_sending = refusal.is_some()
-        || upgraded.is_some()
-        || requests.left_body.get()
-        || !parts.read_buf.is_empty()
-        || !wire.unread().is_empty();
-    if let Some(call) = upgraded {
-        // Boxed, so that other connections do not carry its state.
-        Box::pin(call.serve(&edge, &admission, &mut wire, parts.read_buf.into())).await;
-    }
-    let closing = async {
-        // Ignore errors: the client closed the connection first.
-        let _ = close(wire, refusal, is_client_sending).await;
-    };
-    let linger = Duration::from_millis(EDGE_HTTP1_LINGER_MS_MAX);
-    futures_lite::future::or(closing, edge.clock.sleep(linger)).await;
 }
 
 /// Returns whether more than half of the connections, or of their memory, are in use.
@@ -187,7 +172,7 @@ fn refusal(error: &hyper::Error) -> Option<Refusal> {
 /// A socket that is closed while the client sends answers with a reset, and a client that gets one drops the response
 /// before reading it.
 async fn close<IO>(
-    mut wire: Wire<IO>,
+    wire: &mut Wire<IO>,
     refusal: Option<Refusal>,
     is_client_sending: bool,
 ) -> io::Result<()>
@@ -220,12 +205,103 @@ where
 }
 
 impl Service {
+    /// Serves requests until the connection is to be closed or upgraded. Returns the refusal that ends it, if any.
+    async fn serve_all<IO: Duplex>(&self, line: &mut Line<IO>) -> io::Result<Option<Refusal>> {
+        while poll_fn(|cx| line.poll_request(cx, self.edge.is_stopping())).await? {
+            // Boxed, so that a quiet connection does not carry its state.
+            match Box::pin(self.run_library(line)).await? {
+                Some(Ok(())) => return Ok(None),
+                Some(Err(error)) => {
+                    return refusal(&error).map(Some).ok_or(io::Error::other(error));
+                }
+                None => {}
+            }
+            if let Some(stream) = self.stream.take() {
+                self.progress.held.set(EDGE_HTTP1_STREAM_BYTES);
+                if !line.send_stream(stream).await? {
+                    break;
+                }
+            }
+            self.progress.held.set(0);
+        }
+        poll_fn(|cx| Pin::new(&mut *line).poll_shutdown(cx))
+            .await
+            .map(|()| None)
+    }
+
+    /// Runs the library for as long as it is needed. Returns its result if it has ended the connection.
+    async fn run_library<IO: Duplex>(
+        &self,
+        line: &mut Line<IO>,
+    ) -> io::Result<Option<hyper::Result<()>>> {
+        self.book_request(&mut line.wire).await?;
+        // Begins before the library reads the body.
+        let service = service_fn(|request| self.serve(request, Serving::begin(&self.progress)));
+        let mut connection = Builder::new()
+            .header_read_timeout(None)
+            // A script that closes its sending side after the request still wants the answer.
+            .half_close(true)
+            // Scripts look for headers as etcd writes them.
+            .title_case_headers(true)
+            // Otherwise the library copies each chunk, and keeps the room of the largest.
+            .writev(true)
+            .max_buf_size(EDGE_HTTP1_HEAD_BYTES_MAX)
+            .max_header_size(EDGE_HTTP1_HEAD_BYTES_MAX)
+            .max_headers(EDGE_HTTP1_HEADERS_MAX)
+            .serve_connection(line, service);
+        let (progress, mut stopping) = (&self.progress, false);
+        let ended = poll_fn(|cx| {
+            if !stopping && self.edge.is_stopping() {
+                stopping = true;
+                Pin::new(&mut connection).graceful_shutdown();
+            }
+            if let Poll::Ready(ended) = Pin::new(&mut connection).poll(cx) {
+                return Poll::Ready(Some(ended));
+            }
+            let is_idle = progress.is_between_requests()
+                && progress.is_reading.get()
+                && !self.left_body.get();
+            match is_idle || self.stream.borrow().is_some() && !progress.has_stream_head.get() {
+                true => Poll::Ready(None),
+                false => Poll::Pending,
+            }
+        })
+        .await;
+        let parts = connection.into_parts();
+        parts.io.wire.put_back(&parts.read_buf);
+        Ok(ended)
+    }
+
+    /// Waits until the library has room for a request.
+    async fn book_request<IO: Duplex>(&self, wire: &mut Wire<IO>) -> io::Result<()> {
+        let (edge, progress, mut waiter) = (&self.edge, &self.progress, None);
+        let (size, patience) = (EDGE_HTTP1_REQUEST_BYTES as u64, edge.config.request_timeout);
+        progress.phase.set(Phase::Queued);
+        let booked = poll_fn(
+            |cx| match progress.held.poll_book(&mut waiter, size, patience, cx) {
+                Poll::Pending if edge.is_stopping() || !wire.end_turn() => Poll::Ready(false),
+                booked => booked,
+            },
+        );
+        if !booked.await {
+            let reason = "HTTP/1.1 requests exceed the memory budget of connections";
+            edge.notes.overload_of(self.address, None, reason);
+            return Err(io::ErrorKind::OutOfMemory.into());
+        }
+        progress.phase.set(Phase::Idle);
+        progress.head_bytes.take();
+        Ok(())
+    }
+
     async fn serve(
         &self,
         request: http::Request<Incoming>,
         serving: Serving,
     ) -> Result<http::Response<ResponseBody>, Refusal> {
         let (head, body) = request.into_parts();
+        if !self.progress.count_head(head.headers.capacity()) {
+            return Err(Refusal::HeadTooLarge);
+        }
         let hosts = head.headers.get_all(header::HOST).iter();
         let needs_host = head.version == Version::HTTP_11 && head.method != Method::CONNECT;
         rules::check_hosts(hosts.map(HeaderValue::as_bytes), needs_host)?;
@@ -257,14 +333,24 @@ impl Service {
         {
             self.progress.phase.set(Phase::Calling);
         }
-        let reply = self
+        let mut reply = self
             .pages
             .answer(&page_request(&head, self.address), kept)
             .await;
-        if reply.pieces.as_ref().is_some_and(|pieces| pieces.may_last) {
-            self.progress.phase.set(Phase::Calling);
-        }
-        let mut response = respond(reply, serving);
+        let is_stream = |pieces: &mut Pieces| pieces.may_last && head.method != Method::HEAD;
+        let mut response = match reply.pieces.take_if(is_stream) {
+            Some(pieces) => {
+                self.progress.phase.set(Phase::Calling);
+                self.progress.has_stream_head.set(true);
+                self.stream.replace(Some(Stream {
+                    pieces,
+                    is_chunked: head.version == Version::HTTP_11,
+                    serving,
+                }));
+                response_head(&reply.page).map(|()| ResponseBody::Stream)
+            }
+            None => respond(reply, serving),
+        };
         // A client may have sent the first bytes for its tunnel, and they are no request.
         if !is_read || head.method == Method::CONNECT {
             self.left_body.set(true);
@@ -320,12 +406,12 @@ fn page_request(head: &http::request::Parts, address: Option<SocketAddr>) -> Pag
         token: header("grpc-metadata-token").or_else(|| header("authorization")),
         needs_leader: header("grpc-metadata-hasleader") == Some("true"),
         content_type: header("content-type").unwrap_or_default(),
-        is_chunked: true,
+        is_http1: true,
     }
 }
 
-fn respond(Reply { page, pieces }: Reply, serving: Serving) -> http::Response<ResponseBody> {
-    let mut response = http::Response::new(ResponseBody::Whole(None));
+fn response_head(page: &Page) -> http::Response<()> {
+    let mut response = http::Response::new(());
     *response.status_mut() = StatusCode::from_u16(page.status).expect("pages have valid statuses");
     for (name, value) in page.fields() {
         if let Ok(value) = HeaderValue::from_str(value) {
@@ -334,6 +420,11 @@ fn respond(Reply { page, pieces }: Reply, serving: Serving) -> http::Response<Re
                 .insert(HeaderName::from_static(name), value);
         }
     }
+    response
+}
+
+fn respond(Reply { page, pieces }: Reply, serving: Serving) -> http::Response<ResponseBody> {
+    let mut response = response_head(&page).map(|()| ResponseBody::Whole(None));
     if let Some(pieces) = pieces {
         *response.body_mut() = ResponseBody::Pieces {
             pieces,

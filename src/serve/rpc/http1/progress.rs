@@ -5,10 +5,18 @@ use std::rc::Rc;
 
 use kontiki_engine::base::Instant;
 
+use crate::budget::Held;
 use crate::budget::stall::{Stall, StallClock};
+use crate::limits::{
+    EDGE_HTTP1_HEAD_BYTES_MAX, EDGE_HTTP1_HEADER_BYTES, EDGE_HTTP1_HEADERS_SMALL,
+    EDGE_HTTP1_READ_BYTES_MAX, EDGE_HTTP1_REQUEST_BYTES,
+};
 
-#[derive(Default)]
 pub(super) struct Progress {
+    /// Memory of the present request, stream or WebSocket.
+    pub(super) held: Held,
+    /// Bytes that the library has read while it awaited a head.
+    pub(super) head_bytes: Cell<usize>,
     pub(super) phase: Cell<Phase>,
     /// Requests whose response the library has taken as a whole.
     pub(super) responses: Cell<u64>,
@@ -20,6 +28,10 @@ pub(super) struct Progress {
     pub(super) has_request: Cell<bool>,
     /// Set while the socket takes no more.
     pub(super) is_blocked: Cell<bool>,
+    /// Set while the library waits for input.
+    pub(super) is_reading: Cell<bool>,
+    /// Set while the library has the head of a stream to write.
+    pub(super) has_stream_head: Cell<bool>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -39,6 +51,34 @@ pub(super) enum Phase {
 }
 
 impl Progress {
+    pub(super) fn new(held: Held) -> Progress {
+        Progress {
+            held,
+            head_bytes: Cell::default(),
+            phase: Cell::default(),
+            responses: Cell::default(),
+            stall: Cell::default(),
+            body_bytes: Cell::default(),
+            has_request: Cell::default(),
+            is_blocked: Cell::default(),
+            is_reading: Cell::default(),
+            has_stream_head: Cell::default(),
+        }
+    }
+
+    /// Counts a large head, whose map has room for `header_count` headers. Returns false if there is no room.
+    pub(super) fn count_head(&self, header_count: usize) -> bool {
+        // The library's buffer doubles whenever it is full.
+        let buffer_bytes = match self.head_bytes.get() {
+            ..=EDGE_HTTP1_READ_BYTES_MAX => 0,
+            bytes => 2 * bytes.min(EDGE_HTTP1_HEAD_BYTES_MAX),
+        };
+        let map_bytes =
+            header_count.saturating_sub(EDGE_HTTP1_HEADERS_SMALL) * EDGE_HTTP1_HEADER_BYTES;
+        self.held
+            .try_set(EDGE_HTTP1_REQUEST_BYTES + buffer_bytes + map_bytes)
+    }
+
     /// Returns whether all responses are sent, and the next request has not begun.
     pub(super) fn is_between_requests(&self) -> bool {
         self.phase.get() == Phase::Idle && !self.has_request.get() && !self.is_blocked.get()

@@ -334,7 +334,7 @@ async fn answer(
         token: fields.token.as_deref(),
         needs_leader: fields.needs_leader,
         content_type: &fields.content_type,
-        is_chunked: false,
+        is_http1: false,
     };
     let mut reply = pages.answer(&request, body).await;
     if fields.verb == "HEAD" {

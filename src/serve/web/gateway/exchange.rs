@@ -78,20 +78,24 @@ pub(super) struct Exchange {
 }
 
 impl Exchange {
-    /// Begins a call. `None` if the core has no room for it.
+    /// Begins a call. `None` if the core has no room for it. A stream that has a connection to itself counts as part
+    /// of that connection.
     pub(super) fn open(
         edge: &Rc<Edge>,
         method: Method,
         address: Option<SocketAddr>,
         token: Option<&str>,
         needs_leader: bool,
+        has_own_connection: bool,
     ) -> Option<Exchange> {
         let share = match method.shape() {
             Shape::Unary => Share::Calls,
             _ => Share::Watches,
         };
         let call = edge.budget.hold(share);
-        edge.try_hold(&call, GATEWAY_CALL_BYTES).then_some(())?;
+        if share == Share::Calls || !has_own_connection {
+            edge.try_hold(&call, GATEWAY_CALL_BYTES).then_some(())?;
+        }
         let client = Client {
             address,
             ..Client::default()

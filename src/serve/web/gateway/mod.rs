@@ -60,7 +60,7 @@ pub(crate) async fn call(edge: &Rc<Edge>, request: &PageRequest<'_>, body: Reque
     let shape = exchange.method.shape();
     let pieces = match shape {
         Shape::Unary => unary_pieces(exchange).await,
-        _ => stream_pieces(exchange, request.is_chunked).await,
+        _ => stream_pieces(exchange, request.is_http1).await,
     };
     match pieces {
         Ok(pieces) => Reply {
@@ -164,6 +164,7 @@ async fn open(
         request.address,
         request.token,
         request.needs_leader,
+        request.is_http1,
     )
     .ok_or(status::TOO_MANY_REQUESTS)?;
     exchange.send(frames, true);

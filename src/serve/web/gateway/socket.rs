@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use futures_lite::future::yield_now;
 use kontiki_engine::base::Instant;
 use kontiki_etcd::api::status::{self, Code, Status};
@@ -25,7 +25,7 @@ use crate::limits::{EDGE_OUTPUT_BYTES_MAX, EDGE_TICK_MS};
 use crate::wire::Wire;
 
 /// Size of the library's read buffer, until a message needs more.
-const READ_BYTES: usize = 4_096;
+const READ_BYTES: usize = 1_024;
 
 /// Reason why a WebSocket carries no further message.
 pub(super) enum End {
@@ -57,8 +57,6 @@ pub(super) struct Socket<'a, IO> {
 /// Position in the client's frames. The library gets no byte beyond the present frame, or beyond the booked memory.
 #[derive(Default)]
 struct Input {
-    /// Bytes that have followed the upgrade request.
-    early: Cursor<Vec<u8>>,
     /// Incomplete header of the next frame.
     header: Vec<u8>,
     /// Rest of the payload of the present frame.
@@ -98,13 +96,8 @@ impl Input {
 }
 
 impl<'a, IO: Duplex> Socket<'a, IO> {
-    /// Takes over a wire after the upgrade. `unread` has followed the request. `held` is an empty booking for requests.
-    pub(super) fn new(
-        edge: &Rc<Edge>,
-        wire: &'a mut Wire<IO>,
-        unread: Vec<u8>,
-        held: Held,
-    ) -> Self {
+    /// Takes over a wire after the upgrade. `held` is an empty booking for requests.
+    pub(super) fn new(edge: &Rc<Edge>, wire: &'a mut Wire<IO>, held: Held) -> Self {
         let size_max = usize::try_from(body_size_bytes_max(edge)).ok();
         let config = WebSocketConfig::default()
             .read_buffer_size(READ_BYTES)
@@ -113,10 +106,7 @@ impl<'a, IO: Duplex> Socket<'a, IO> {
         Socket {
             edge: Rc::clone(edge),
             wire,
-            input: Input {
-                early: Cursor::new(unread),
-                ..Input::default()
-            },
+            input: Input::default(),
             frames: WebSocketContext::new(Role::Server, Some(config)),
             held,
             waits_since: None,
@@ -284,16 +274,12 @@ struct Stream<'a, 'b, IO> {
 impl<IO: Duplex> Read for Stream<'_, '_, IO> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let size = into.len().min(self.input.payload_bytes.max(1) as usize);
-        let (into, is_early) = (&mut into[..size], self.input.early.has_remaining());
-        if self.input.exceeds(self.held)
-            || !is_early && self.wire.poll_unread(self.cx)?.is_pending()
-        {
+        if self.input.exceeds(self.held) || self.wire.poll_unread(self.cx)?.is_pending() {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        let count = match is_early {
-            true => self.input.early.read(into)?,
-            false => self.wire.read_with(|unread| unread.read(into))?,
-        };
+        let count = self
+            .wire
+            .read_with(|unread| unread.read(&mut into[..size]))?;
         self.input.count(&into[..count]);
         Ok(count)
     }

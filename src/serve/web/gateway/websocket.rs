@@ -34,17 +34,16 @@ pub(crate) struct WebSocketCall {
 }
 
 impl WebSocketCall {
-    /// Serves the call until one side ends it. `unread` has followed the request. The caller closes the wire.
+    /// Serves the call until one side ends it. The caller closes the wire.
     pub(crate) async fn serve<IO: Duplex>(
         self,
         edge: &Rc<Edge>,
         admission: &Admission,
         wire: &mut Wire<IO>,
-        unread: Vec<u8>,
     ) {
         let groups = Groups::of(self.address, None);
         let held = edge.budget.hold(Share::Calls).of(groups);
-        let mut socket = Socket::new(edge, wire, unread, held);
+        let mut socket = Socket::new(edge, wire, held);
         let served = async {
             if let Err(End::Error(status)) = self.relay(edge, &mut socket).await {
                 let shape = find_method(&self.path).map_or(Shape::Unary, Method::shape);
@@ -77,6 +76,7 @@ impl WebSocketCall {
             self.address,
             self.token.as_deref(),
             self.needs_leader,
+            true,
         )
         .map(Box::new)
         .ok_or(status::TOO_MANY_REQUESTS)?;

@@ -2,13 +2,15 @@
 
 use std::io::{Read, Write};
 use std::rc::Rc;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use kontiki_client::clock::Clock;
 use kontiki_engine::base::CoreId;
 use kontiki_engine::keyspace::request::RangeResponse;
-use kontiki_engine::shard::event::{LocalRequest, ReadRequest, Refusal, Request, Response, Status};
+use kontiki_engine::shard::event::{
+    LeaseResponse, LocalRequest, ReadRequest, Refusal, Request, Response, Status,
+};
 use kontiki_replica::driver::router::{Doorbell, Outbound, Router};
 use kontiki_runtime::io::client_stream::ClientStream;
 use kontiki_runtime::io::core_clock::CoreClock;
@@ -18,7 +20,7 @@ use kontiki_serve::limits::{
     EDGE_HTTP1_BODY_BYTES_MAX, EDGE_HTTP1_HEAD_BYTES_MAX, EDGE_HTTP1_HEADERS_MAX,
     EDGE_HTTP1_IDLE_MS_MAX, EDGE_HTTP1_LINGER_BYTES_MAX, EDGE_HTTP1_LINGER_MS_MAX,
 };
-use kontiki_serve::rpc::{Allowed, Edge, EdgeConfig, serve_connection};
+use kontiki_serve::rpc::{self, Allowed, Edge, EdgeConfig, serve_connection, serve_watches};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::task::JoinHandle;
 
@@ -35,6 +37,8 @@ fn healthy(request: &Request) -> Option<Result<Response, Refusal>> {
             ..Status::default()
         })),
         Request::Read(ReadRequest::Range(_)) => Response::Range(RangeResponse::default()),
+        Request::Read(ReadRequest::Changes(_)) => Response::Changes(Box::default()),
+        Request::Write(_) => Response::Lease(LeaseResponse::KeptAlive(vec![Default::default()])),
         other => panic!("{other:?}"),
     }))
 }
@@ -57,7 +61,11 @@ struct Page {
 impl Client {
     /// Connects with buffers so small that a server that stops reading is noticed.
     fn connect(core: &Core) -> Client {
-        let (stream, server) = core.connect(4_096);
+        Client::connect_as(core, rpc::Client::default())
+    }
+
+    fn connect_as(core: &Core, known: rpc::Client) -> Client {
+        let (stream, server) = core.connect_as(known, 4_096);
         Client {
             stream,
             received: Vec::new(),
@@ -107,6 +115,16 @@ impl Client {
             "closed after {:?}",
             String::from_utf8_lossy(&self.received)
         );
+    }
+
+    /// Returns what has arrived, once it contains `text`.
+    async fn receive_until(&mut self, text: &str) -> String {
+        while !String::from_utf8_lossy(&self.received).contains(text) {
+            // One read takes all that has arrived.
+            self.received.reserve(4_096);
+            self.receive().await;
+        }
+        String::from_utf8_lossy(&std::mem::take(&mut self.received)).into_owned()
     }
 
     /// Sends a request and returns its response.
@@ -592,6 +610,140 @@ fn late_responses_arrive() {
             }
             let page = client.response(true).await;
             assert!(page.head.starts_with("HTTP/1.1 200 OK\r\n"), "{page:?}");
+        }
+    });
+}
+
+/// Memory for the connections of [`small_core`]. Their requests may take a quarter more.
+const SHARE_BYTES: u64 = 16 << 20;
+
+fn small_core() -> (Core, Arc<rpc::ClientMemory>) {
+    let config = EdgeConfig {
+        held_bytes_max: SHARE_BYTES,
+        ..EdgeConfig::default()
+    };
+    let memory = Arc::clone(&config.memory);
+    (Core::start(config, healthy), memory)
+}
+
+fn post(path: &str, headers: &str, body: &str) -> String {
+    let size = body.len();
+    format!("POST {path} HTTP/1.1\r\nHost: h\r\n{headers}Content-Length: {size}\r\n\r\n{body}")
+}
+
+/// Goal: a pod of 512 MiB has room for 4,000 quiet connections with TLS, and for their events. This core has a fifth of
+/// its memory.
+#[test]
+fn quiet_connections_were_refused() {
+    const COUNT: usize = 810;
+    const WATCH: &str = r#"{"create_request":{"key":"YQ=="}}"#;
+    let upgrade = "GET /v3/watch HTTP/1.1\r\nHost: h\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
+                   Sec-WebSocket-Key: k\r\nSec-WebSocket-Version: 13\r\n\r\n";
+    let frame_header = [0x81, 0x80 | WATCH.len() as u8, 0, 0, 0, 0];
+    let websocket = [upgrade.as_bytes(), &frame_header, WATCH.as_bytes()].concat();
+    for (request, expected) in [
+        (
+            post("/v3/watch", "", WATCH).into_bytes(),
+            r#""created":true}}"#,
+        ),
+        (websocket, r#""created":true}}"#),
+        (VERSION.into(), VERSION_BODY),
+    ] {
+        run(async {
+            let (core, _) = small_core();
+            tokio::task::spawn_local(serve_watches(Rc::clone(&core.edge)));
+            let known = rpc::Client {
+                has_tls: true,
+                ..rpc::Client::default()
+            };
+            let mut clients = Vec::new();
+            for _ in 0..COUNT {
+                let mut client = Client::connect_as(&core, known.clone());
+                client.send(&request).await;
+                let response = client.receive_until("}").await;
+                assert!(response.contains(expected), "{response}");
+                clients.push(client);
+            }
+            assert_eq!(core.edge.connection_count(), COUNT);
+            // Half of the share of watches.
+            assert!(core.edge.held_bytes() < SHARE_BYTES / 8);
+        });
+    }
+}
+
+/// Goal: the buffer for a large head counts, and so does the map for many headers. Connections without room are closed.
+#[test]
+fn large_heads_were_not_counted() {
+    let long = format!("GET / HTTP/1.1\r\nA: {}", "a".repeat(60_000));
+    let many = post("/", &"a:\r\n".repeat(1_000), "body").replace("body", "");
+    for incomplete in [long, many] {
+        run(async {
+            let (core, _) = small_core();
+            let mut clients = Vec::from_iter((0..300).map(|_| core.connect(1 << 16).0));
+            for client in &mut clients {
+                client.write_all(incomplete.as_bytes()).await.unwrap();
+            }
+            settle().await;
+            // Ends the requests that wait for room, and the rejected ones.
+            core.clock.advance(EdgeConfig::default().request_timeout);
+            settle().await;
+            let held_bytes_min = core.edge.connection_count() as u64 * 100_000;
+            let expected = SHARE_BYTES / 4..SHARE_BYTES / 4 * 5;
+            assert!(expected.contains(&held_bytes_min), "{held_bytes_min}");
+        });
+    }
+}
+
+/// Goal: if more idle connections begin a request than there is room for, the further requests wait.
+#[test]
+fn requests_wait_for_room() {
+    run(async {
+        let (core, memory) = small_core();
+        let mut clients = Vec::from_iter((0..1_500).map(|_| Client::connect(&core)));
+        settle().await;
+        let (begin, end) = VERSION.split_at(10);
+        for client in &mut clients {
+            client.send(begin).await;
+        }
+        settle().await;
+        // Half a share is for buffers.
+        assert!(memory.held_bytes() < SHARE_BYTES / 4 * 7);
+        for client in &mut clients {
+            client.send(end).await;
+        }
+        for client in &mut clients {
+            assert_eq!(client.response(true).await.body, VERSION_BODY);
+        }
+    });
+}
+
+/// Goal: the end of a stream keeps or closes its connection as the request asks, and no pipelined byte is lost.
+#[test]
+fn requests_after_streams() {
+    const END: &str = "}\n\r\n0\r\n\r\n";
+    let renewal = |headers| post("/v3/lease/keepalive", headers, r#"{"ID":1}"#);
+    with_core(async |core| {
+        let mut client = Client::connect(&core);
+        for place in [0, 10, VERSION.len() - 1] {
+            let (early, late) = VERSION.split_at(place);
+            client.send(renewal("") + early).await;
+            assert!(client.receive_until(END).await.ends_with(END));
+            assert_eq!(client.ask(late).await.body, VERSION_BODY);
+        }
+        client.send(renewal("") + "no request\r\n\r\n").await;
+        let rest = client.rest().await;
+        assert_eq!(rest.matches("HTTP/1.1 400").count(), 1, "{rest}");
+        for (request, end) in [
+            (renewal("Connection: close\r\n"), END),
+            (
+                renewal("Connection: keep-alive\r\n").replace("1.1", "1.0"),
+                "}\n",
+            ),
+        ] {
+            let mut client = Client::connect(&core);
+            client.send(request + VERSION).await;
+            let rest = client.rest().await;
+            assert!(rest.ends_with(end), "{rest}");
         }
     });
 }
