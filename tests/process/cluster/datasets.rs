@@ -80,6 +80,14 @@ impl Dataset {
         }
     }
 
+    /// Returns a read of the keys with these numbers.
+    pub(super) fn list(self, numbers: Range<usize>) -> RangeRequest {
+        RangeRequest {
+            range_end: self.key(numbers.end).into(),
+            ..self.get(numbers.start, 0)
+        }
+    }
+
     /// Writes the next version of a key, and returns its revision.
     pub(super) async fn put(self, client: &Client, number: usize, version: i64) -> i64 {
         let (key, value) = (self.key(number), self.value(number, version));
@@ -192,6 +200,32 @@ pub(super) fn txn_of(reads: impl IntoIterator<Item = RangeRequest>) -> TxnReques
     TxnRequest {
         success: reads.into_iter().map(operation).collect(),
         ..TxnRequest::default()
+    }
+}
+
+/// Returns a put that makes a transaction a write.
+pub(super) fn put_of_other_key() -> RequestOp {
+    let put = PutRequest {
+        key: "other".into(),
+        ..PutRequest::default()
+    };
+    RequestOp {
+        request: Some(request_op::Request::RequestPut(put)),
+    }
+}
+
+/// Returns a compare of all values that a read would find.
+pub(super) fn compare_values(
+    read: RangeRequest,
+    result: compare::CompareResult,
+    given: &str,
+) -> Compare {
+    Compare {
+        result: result.into(),
+        target: compare::CompareTarget::Value.into(),
+        target_union: Some(compare::TargetUnion::Value(given.to_owned().into())),
+        key: read.key,
+        range_end: read.range_end,
     }
 }
 

@@ -24,6 +24,7 @@ mod members;
 mod migrate;
 mod origins;
 mod packed_readers;
+mod packed_writes;
 mod peak_memory;
 mod progress;
 mod read_errors;
