@@ -33,6 +33,7 @@ mod readers;
 mod released;
 mod restores;
 mod shutdown;
+mod slow_snapshots;
 mod spread;
 mod stalled_client;
 mod stalls;
