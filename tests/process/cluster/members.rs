@@ -27,7 +27,7 @@ const PUTS: usize = 100;
 
 impl Group {
     /// Adds a member as etcdctl does and prepares its start with the flags that etcdctl prints.
-    fn add(&mut self, name: &str, is_learner: bool) -> Result<u64, CallError> {
+    pub(super) fn add(&mut self, name: &str, is_learner: bool) -> Result<u64, CallError> {
         let home = self.home().join(name);
         std::fs::create_dir_all(&home).expect("a directory");
         let mut options = ServerOptions::new(&program(), &home).expect("free ports");

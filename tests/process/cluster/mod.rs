@@ -23,6 +23,7 @@ mod lost_state;
 mod members;
 mod migrate;
 mod origins;
+mod packed_catch_up;
 mod packed_readers;
 mod packed_writes;
 mod peak_memory;
