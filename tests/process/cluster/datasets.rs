@@ -88,6 +88,16 @@ impl Dataset {
         }
     }
 
+    /// Returns a deletion that responds with the values.
+    pub(super) fn deletion(self, numbers: Range<usize>) -> DeleteRangeRequest {
+        let RangeRequest { key, range_end, .. } = self.list(numbers);
+        DeleteRangeRequest {
+            key,
+            range_end,
+            prev_kv: true,
+        }
+    }
+
     /// Writes the next version of a key, and returns its revision.
     pub(super) async fn put(self, client: &Client, number: usize, version: i64) -> i64 {
         let (key, value) = (self.key(number), self.value(number, version));

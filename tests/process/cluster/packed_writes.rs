@@ -1,12 +1,13 @@
 //! Writes that compare or return packed values.
 
+use futures_util::future::join_all;
 use kontiki_harness::client::{CallError, Client, block_on};
 use kontiki_harness::messages::compare::CompareResult;
 use kontiki_harness::messages::*;
 
 use super::datasets::*;
 use super::group::put;
-use super::stalled_client::says;
+use super::stalled_client::{StalledCall, says};
 
 /// Puts a key if `count` equal compares hold for all values. Returns whether they held.
 async fn put_if(
@@ -72,5 +73,32 @@ fn ordering_compares_count_expansions() {
                 "{error}"
             );
         }
+    });
+}
+
+/// Goal: unread responses to deletions of packed values stop neither puts nor an operator's new connection.
+#[test]
+fn unread_deletions_leave_room_for_operators() {
+    const DELETIONS: usize = 4;
+    const KEYS: usize = 48;
+    let group = start("unread-deletions", &[BUDGET]);
+    let data = Dataset::documents("document", DELETIONS * KEYS, MIB);
+    block_on(async {
+        let client = group.client(0).await;
+        data.write(&client, 1).await;
+        // Checks after each response, because a later deletion may end the earlier calls.
+        let delete = async |number: usize| {
+            let deletion = data.deletion(number * KEYS..(number + 1) * KEYS);
+            let call = StalledCall::begin(&group, DELETE_RANGE, &deletion).await;
+            put_small(&client).await;
+            let page = group.page(0, "/metrics");
+            assert!(
+                page.contains("kontiki_memory_used_bytes"),
+                "no metrics: {page}"
+            );
+            call
+        };
+        let _unread = join_all((0..DELETIONS).map(delete)).await;
+        assert_fits_container(&group);
     });
 }
