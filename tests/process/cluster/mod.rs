@@ -3,12 +3,14 @@
 //! `KONTIKI_BIN` names another binary; see `docs/internals/testing.md`.
 
 mod alone;
+mod any_read;
 mod backends;
 mod bad_disk;
 mod birth;
 mod budgets;
 mod certificates;
 mod cold;
+mod crowd;
 mod damaged_files;
 mod datasets;
 mod differences;
