@@ -92,8 +92,6 @@ fn readers_cost_no_put() {
             held.push(range(&mut driver, one(number)));
             compact(&mut driver);
             measure(&mut driver);
-            let keyspace = driver.shard.keyspace();
-            assert!(keyspace.reader_bytes() <= keyspace.freed_bytes(), "a copy");
         }
         assert!(driver.shard.keyspace().reader_bytes() > budget_bytes / 2);
         held.truncate(1);
@@ -102,6 +100,21 @@ fn readers_cost_no_put() {
         let reader_bytes = driver.shard.keyspace().reader_bytes() as usize;
         assert_eq!(reader_bytes / VALUE_BYTES, 1);
     }
+}
+
+/// Goal: a vain attempt to pack a value does not copy it while a reader holds it.
+#[test]
+fn mark_copies_nothing() {
+    let mut driver = start(|_| {});
+    let written = driver.call(put("0", random_value(VALUE_BYTES)));
+    written.1.expect("a put");
+    let get = |driver: &mut Driver| range(driver, one(0)).kvs.remove(0).value.expand();
+    let held = get(&mut driver);
+    let budget_bytes = VALUE_BYTES as u64 * 9 / 8;
+    driver.shard.set_memory_budget(budget_bytes, u64::MAX);
+    driver.tick();
+    driver.settle();
+    assert_eq!(get(&mut driver).as_ptr(), held.as_ptr());
 }
 
 /// Goal: a transaction with many gets keeps few values. The others come through cursors, which the shard can end.
@@ -128,7 +141,7 @@ fn many_gets_become_cursors() {
 #[test]
 fn sort_is_measured_first() {
     let mut driver = with_documents(0);
-    for (limit, expanded_count, count) in [(0, KEYS, KEYS), (4, 5, 4)] {
+    for (limit, expanded_count, count) in [(0, KEYS, KEYS), (20, 21, 20)] {
         let sort = RangeRequest {
             range: everything(),
             limit,
