@@ -51,6 +51,8 @@ pub const EDGE_HTTP1_REQUEST_BYTES: usize = 28 * KIB as usize;
 pub const EDGE_HTTP1_STREAM_BYTES: usize = 4 * KIB as usize;
 /// The same after an upgrade.
 pub const EDGE_WEBSOCKET_BYTES: usize = 6 * KIB as usize;
+/// Divisor for the part of their share that connections with one lasting stream leave to others.
+pub const EDGE_STREAMS_RESERVE_DIVISOR: u64 = 16;
 /// Memory for connections under any budget, so that an operator can connect.
 pub const EDGE_CONNECTIONS_BYTES_MIN: u64 = 16 * MIB;
 /// Encrypted bytes that the TLS library keeps while the socket is full.

@@ -97,6 +97,8 @@ pub struct ClientMemory {
     uploads: OnceLock<Box<[Uploads]>>,
     /// Has a further reference for each connection with a wide window.
     wide_windows: Arc<()>,
+    /// Part of [`Share::Connections`] that belongs to connections with one lasting stream.
+    pub(crate) stream_bytes: AtomicU64,
 }
 
 /// Uploads of all connections from one address. A proxy may spread the requests of one client over them.

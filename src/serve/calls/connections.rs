@@ -10,7 +10,7 @@ use kontiki_runtime::io::doorbell::store_waker;
 
 use super::edge::Edge;
 use crate::budget::{Held, Share, Urgency};
-use crate::limits::{EDGE_CONNECTION_BYTES, EDGE_TLS_BYTES};
+use crate::limits::{EDGE_CONNECTION_BYTES, EDGE_STREAMS_RESERVE_DIVISOR, EDGE_TLS_BYTES};
 use crate::observe::counters::count;
 
 /// Facts about a connection that its listener and its handshake have decided.
@@ -21,6 +21,12 @@ pub struct Client {
     pub has_tls: bool,
     /// Name in the verified certificate of the client, if that counts as a user.
     pub common_name: Option<Arc<str>>,
+}
+
+impl Client {
+    fn memory_bytes(&self) -> usize {
+        EDGE_CONNECTION_BYTES + usize::from(self.has_tls) * EDGE_TLS_BYTES
+    }
 }
 
 /// Requests that a listener accepts.
@@ -82,9 +88,33 @@ impl Edge {
             let error = "client connections exceed their memory budget: raise --memory-budget-bytes, or find the \
                          client that leaks connections";
             self.notes.rejected(address, error);
+            self.budget
+                .note_contention(Share::Connections, self.clock.now());
             return None;
         }
         Some(self.admit_moved(&Client::default()))
+    }
+
+    /// Admits a stream that keeps its connection for ever, and adds `stream_bytes` to it. No timer ends such streams, so
+    /// they must leave room for operators.
+    pub(crate) fn admit_stream(
+        self: &Rc<Self>,
+        client: &Client,
+        stream_bytes: usize,
+    ) -> Option<StreamPlace> {
+        let bytes = (client.memory_bytes() + stream_bytes) as u64;
+        let before = self
+            .config
+            .memory
+            .stream_bytes
+            .fetch_add(bytes, Ordering::Relaxed);
+        let place = StreamPlace {
+            edge: Rc::clone(self),
+            bytes,
+        };
+        let share_bytes = self.budget.bytes_max(Share::Connections);
+        (before + bytes <= share_bytes - share_bytes / EDGE_STREAMS_RESERVE_DIVISOR)
+            .then_some(place)
     }
 
     /// Counts a connection that another core had admitted.
@@ -102,6 +132,19 @@ impl Edge {
     }
 }
 
+/// Result of [`Edge::admit_stream`]; given back on drop.
+pub(crate) struct StreamPlace {
+    edge: Rc<Edge>,
+    bytes: u64,
+}
+
+impl Drop for StreamPlace {
+    fn drop(&mut self) {
+        let all = &self.edge.config.memory.stream_bytes;
+        all.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
 /// The place of one connection among those of its core; given back on drop.
 pub(crate) struct Admission {
     edge: Rc<Edge>,
@@ -111,8 +154,7 @@ pub(crate) struct Admission {
 
 impl Admission {
     fn count_memory(&self, client: &Client) {
-        let tls_bytes = if client.has_tls { EDGE_TLS_BYTES } else { 0 };
-        self.held.set(EDGE_CONNECTION_BYTES + tls_bytes);
+        self.held.set(client.memory_bytes());
     }
 
     /// Whether the core is stopping; if not, the task is woken when it does.

@@ -74,6 +74,8 @@ pub(crate) enum Refusal {
     HostMalformed,
     #[error("431 Request Header Fields Too Large")]
     HeadTooLarge,
+    #[error("429 Too Many Requests")]
+    NoMemory,
 }
 
 impl Refusal {

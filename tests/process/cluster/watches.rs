@@ -88,7 +88,7 @@ fn quiet_watches_kept_their_request_buffers() {
     let before = resident();
     let _watches = Vec::from_iter((0..COUNT).map(watch));
     let growth = (resident() - before) as usize / COUNT;
-    assert!(growth < padding.len(), "{growth} bytes for each watch");
+    assert!(growth < 20_000, "{growth} bytes for each watch");
 }
 
 /// Goal: live and resumed watches get each event once and in order, whether a large revision has all, some or none of their

@@ -56,8 +56,20 @@ impl<IO: Duplex> Line<IO> {
         is_stopping: bool,
     ) -> Poll<io::Result<bool>> {
         self.wire.begin_turn();
-        if is_stopping || self.wire.poll_unread(cx)?.is_ready() {
-            return Poll::Ready(Ok(!is_stopping && !self.wire.unread().is_empty()));
+        while !is_stopping && self.wire.poll_unread(cx)?.is_ready() {
+            // Some clients send an empty line after a body. It begins no request.
+            let unread = self.wire.unread();
+            let blank = unread
+                .iter()
+                .take_while(|byte| b"\r\n".contains(byte))
+                .count();
+            if unread.is_empty() || blank < unread.len() {
+                return Poll::Ready(Ok(!unread.is_empty()));
+            }
+            self.wire.consume(blank);
+        }
+        if is_stopping {
+            return Poll::Ready(Ok(false));
         }
         ready!(Pin::new(self).poll_flush(cx))?;
         Poll::Pending

@@ -36,8 +36,7 @@ use self::line::{Line, Stream};
 use self::progress::{Phase, Progress, Serving};
 use crate::budget::Share;
 use crate::budget::stall::StallClock;
-use crate::calls::connections::Admission;
-use crate::calls::connections::Client;
+use crate::calls::connections::{Admission, Client, StreamPlace};
 use crate::calls::edge::Edge;
 use crate::limits::{
     EDGE_HTTP1_HEAD_BYTES_MAX, EDGE_HTTP1_HEADERS_MAX, EDGE_HTTP1_IDLE_MS_MAX,
@@ -53,7 +52,7 @@ use crate::wire::Wire;
 /// Requests of one connection.
 struct Service {
     edge: Rc<Edge>,
-    address: Option<SocketAddr>,
+    client: Client,
     pages: Pages,
     progress: Rc<Progress>,
     /// Set when the body of a request was not read to its end.
@@ -62,6 +61,8 @@ struct Service {
     upgraded: Cell<Option<WebSocketCall>>,
     /// Stream that follows the head of its response.
     stream: RefCell<Option<Stream>>,
+    /// Held by that stream or that call, if it may last for ever.
+    stream_place: Cell<Option<StreamPlace>>,
 }
 
 /// Serves a connection that does not speak HTTP/2.
@@ -73,8 +74,9 @@ where
         edge: Rc::clone(&edge),
         upgraded: Cell::new(None),
         stream: RefCell::new(None),
-        address: client.address,
+        stream_place: Cell::new(None),
         pages: Pages::new(Rc::clone(&edge), &client),
+        client,
         progress: Rc::new(Progress::new(edge.budget.hold(Share::Connections))),
         left_body: Cell::new(false),
     };
@@ -126,8 +128,9 @@ async fn await_stall(edge: &Edge, admission: &Admission, progress: &Progress) {
         while !is_resting && timer.as_mut().poll(cx).is_ready() {
             let stall = progress.stall(edge.clock.now());
             let (phase, is_blocked) = (progress.phase.get(), progress.is_blocked.get());
-            let is_over = stall.0 >= idle
-                || stall.is_fatal(edge.needs_http1_memory(phase == Phase::Receiving, is_blocked));
+            let is_in_the_way = edge.needs_http1_memory(phase == Phase::Receiving, is_blocked)
+                || progress.awaits_request() && edge.budget.is_contended(Share::Connections);
+            let is_over = stall.0 >= idle || stall.is_fatal(is_in_the_way);
             is_parked = progress.is_between_requests();
             if is_over && phase == Phase::Serving && !is_blocked {
                 // A late response is no stall of the client. The next turn checks whether the client has gone.
@@ -223,6 +226,7 @@ impl Service {
                 }
             }
             self.progress.held.set(0);
+            self.stream_place.take();
         }
         poll_fn(|cx| Pin::new(&mut *line).poll_shutdown(cx))
             .await
@@ -284,9 +288,7 @@ impl Service {
             },
         );
         if !booked.await {
-            let reason = "HTTP/1.1 requests exceed the memory budget of connections";
-            edge.notes.overload_of(self.address, None, reason);
-            return Err(io::ErrorKind::OutOfMemory.into());
+            return Err(io::Error::other(self.refuse_for_memory()));
         }
         progress.phase.set(Phase::Idle);
         progress.head_bytes.take();
@@ -300,7 +302,7 @@ impl Service {
     ) -> Result<http::Response<ResponseBody>, Refusal> {
         let (head, body) = request.into_parts();
         if !self.progress.count_head(head.headers.capacity()) {
-            return Err(Refusal::HeadTooLarge);
+            return Err(self.refuse_for_memory());
         }
         let hosts = head.headers.get_all(header::HOST).iter();
         let needs_host = head.version == Version::HTTP_11 && head.method != Method::CONNECT;
@@ -318,7 +320,7 @@ impl Service {
             body.size_hint().exact(),
         );
         if kept.is_some() && body.is_end_stream() && upgrade::is_wanted(&head) {
-            return Ok(self.upgrade(&head, serving));
+            return self.upgrade(&head, serving);
         }
         let is_read = match &mut kept {
             Some(kept) => body::collect(body, kept, &self.progress).await?,
@@ -335,11 +337,15 @@ impl Service {
         }
         let mut reply = self
             .pages
-            .answer(&page_request(&head, self.address), kept)
+            .answer(&page_request(&head, self.client.address), kept)
             .await;
         let is_stream = |pieces: &mut Pieces| pieces.may_last && head.method != Method::HEAD;
         let mut response = match reply.pieces.take_if(is_stream) {
             Some(pieces) => {
+                // A stream of renewals ends with its body, and leaked watches must not stop it.
+                if !gateway::find_method(head.uri.path()).is_ok_and(|method| method.is_urgent()) {
+                    self.admit_stream(EDGE_HTTP1_STREAM_BYTES)?;
+                }
                 self.progress.phase.set(Phase::Calling);
                 self.progress.has_stream_head.set(true);
                 self.stream.replace(Some(Stream {
@@ -366,22 +372,38 @@ impl Service {
         &self,
         head: &http::request::Parts,
         serving: Serving,
-    ) -> http::Response<ResponseBody> {
-        let (request, config) = (page_request(head, self.address), &self.edge.config);
+    ) -> Result<http::Response<ResponseBody>, Refusal> {
+        let (request, config) = (page_request(head, self.client.address), &self.edge.config);
         let accepted = match rules::rejection(config, request.authority, request.origin) {
             Some(page) => Err(page),
             None => upgrade::accept(head, &request, &config.origins),
         };
         match accepted {
             Ok((call, headers)) => {
+                self.admit_stream(EDGE_WEBSOCKET_BYTES)?;
                 self.upgraded.set(Some(call));
                 let mut response = http::Response::new(ResponseBody::Whole(None));
                 *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
                 *response.headers_mut() = headers;
-                response
+                Ok(response)
             }
-            Err(page) => respond(page.into(), serving),
+            Err(page) => Ok(respond(page.into(), serving)),
         }
+    }
+
+    fn admit_stream(&self, stream_bytes: usize) -> Result<(), Refusal> {
+        let place = self.edge.admit_stream(&self.client, stream_bytes);
+        let place = place.ok_or_else(|| self.refuse_for_memory())?;
+        self.stream_place.set(Some(place));
+        Ok(())
+    }
+
+    fn refuse_for_memory(&self) -> Refusal {
+        let reason = "HTTP/1.1 requests and streams exceed the memory budget of connections";
+        self.edge
+            .notes
+            .overload_of(self.client.address, None, reason);
+        Refusal::NoMemory
     }
 }
 

@@ -84,6 +84,15 @@ impl Progress {
         self.phase.get() == Phase::Idle && !self.has_request.get() && !self.is_blocked.get()
     }
 
+    /// Returns whether a request has begun, and the client owes the rest of it.
+    pub(super) fn awaits_request(&self) -> bool {
+        self.has_request.get()
+            && matches!(
+                self.phase.get(),
+                Phase::Idle | Phase::Receiving | Phase::Skipping
+            )
+    }
+
     /// Returns whether the connection only waits for its call, and so needs no timer.
     pub(super) fn is_resting(&self) -> bool {
         self.phase.get() == Phase::Calling && !self.is_blocked.get()

@@ -70,7 +70,9 @@ pub(super) struct Exchange {
     /// Complete messages. No step runs while one waits.
     messages: VecDeque<Bytes>,
     /// Memory of the call, with a response without values.
-    _call: Held,
+    call: Held,
+    /// Set for a stream that counts as part of its connection. It books `call` only while it has a response.
+    is_quiet: bool,
     /// Memory of the present response to a read, until the next one is asked for.
     held: Held,
     /// Memory of a large response to a write.
@@ -93,7 +95,8 @@ impl Exchange {
             _ => Share::Watches,
         };
         let call = edge.budget.hold(share);
-        if share == Share::Calls || !has_own_connection {
+        let is_quiet = share == Share::Watches && has_own_connection;
+        if !is_quiet {
             edge.try_hold(&call, GATEWAY_CALL_BYTES).then_some(())?;
         }
         let client = Client {
@@ -118,7 +121,8 @@ impl Exchange {
             steps: 0,
             assembler: Assembler::default(),
             messages: VecDeque::new(),
-            _call: call,
+            call,
+            is_quiet,
             held: edge
                 .budget
                 .hold(Share::Listings)
@@ -237,6 +241,9 @@ impl Exchange {
 
     /// Counts the memory of the present response.
     pub(super) fn hold(&mut self, bytes: usize) -> Result<(), Status> {
+        if self.is_quiet {
+            self.call.set(bytes.min(GATEWAY_CALL_BYTES));
+        }
         let held = match self.calls.has_written {
             true => &self.held_after_write,
             false => &self.held,

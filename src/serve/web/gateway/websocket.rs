@@ -36,7 +36,7 @@ pub(crate) struct WebSocketCall {
 impl WebSocketCall {
     /// Serves the call until one side ends it. The caller closes the wire.
     pub(crate) async fn serve<IO: Duplex>(
-        self,
+        mut self,
         edge: &Rc<Edge>,
         admission: &Admission,
         wire: &mut Wire<IO>,
@@ -65,7 +65,7 @@ impl WebSocketCall {
     }
 
     async fn relay<IO: Duplex>(
-        &self,
+        &mut self,
         edge: &Rc<Edge>,
         socket: &mut Socket<'_, IO>,
     ) -> Result<(), End> {
@@ -74,7 +74,7 @@ impl WebSocketCall {
             edge,
             method,
             self.address,
-            self.token.as_deref(),
+            self.token.take().as_deref(),
             self.needs_leader,
             true,
         )

@@ -181,7 +181,8 @@ impl Call {
             Err(error) => return Err(Failure::of_store(&error, reply.index)),
         };
         let held = self.edge.budget.hold(Share::Watches);
-        let own_bytes = EDGE_CALL_BYTES as usize + 2 * read.path.len();
+        let text_bytes = read.path.len() + self.credentials.as_ref().map_or(0, String::len);
+        let own_bytes = EDGE_CALL_BYTES as usize + 2 * text_bytes;
         if !self.edge.try_hold(&held, own_bytes) {
             return Err(Failure::of_keys(Refusal::TooManyRequests));
         }

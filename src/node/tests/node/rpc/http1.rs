@@ -671,6 +671,54 @@ fn quiet_connections_were_refused() {
     }
 }
 
+/// Goal: leaked watches are refused before they take the room of an operator's connection.
+#[test]
+fn leaked_watches_locked_operators_out() {
+    run(async {
+        let (core, _) = small_core();
+        tokio::task::spawn_local(serve_watches(Rc::clone(&core.edge)));
+        let known = rpc::Client {
+            has_tls: true,
+            ..rpc::Client::default()
+        };
+        let watch = post("/v3/watch", "", r#"{"create_request":{"key":"YQ=="}}"#);
+        let mut leaked = Vec::new();
+        loop {
+            let mut client = Client::connect_as(&core, known.clone());
+            client.send(&watch).await;
+            if client
+                .receive_until("\r\n")
+                .await
+                .starts_with("HTTP/1.1 429")
+            {
+                break;
+            }
+            leaked.push(client);
+        }
+        assert!(leaked.len() > 900, "{}", leaked.len());
+        assert_eq!(Client::connect(&core).ask(VERSION).await.body, VERSION_BODY);
+    });
+}
+
+/// Goal: an empty line after a request leaves its connection idle, which no timer closes.
+#[test]
+fn empty_line_began_a_request() {
+    with_core(async |core| {
+        let mut client = Client::connect(&core);
+        assert_eq!(
+            client.ask(format!("{VERSION}\r\n")).await.body,
+            VERSION_BODY
+        );
+        for _ in 0..3 {
+            settle().await;
+            core.clock
+                .advance(Duration::from_millis(EDGE_HTTP1_IDLE_MS_MAX));
+        }
+        settle().await;
+        assert_eq!(client.ask(VERSION).await.body, VERSION_BODY);
+    });
+}
+
 /// Goal: the buffer for a large head counts, and so does the map for many headers. Connections without room are closed.
 #[test]
 fn large_heads_were_not_counted() {
