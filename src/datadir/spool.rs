@@ -6,6 +6,7 @@
 use std::fs::File;
 use std::io;
 use std::path::Path;
+use std::sync::{Mutex, MutexGuard};
 
 use kontiki_engine::frame::PageBuffer;
 use rustix::fs::fstatvfs;
@@ -15,7 +16,8 @@ use crate::{bulk, device, pace};
 /// Bytes that are written at the end of a file, and read once from its start.
 #[derive(Debug)]
 pub struct Spool {
-    file: File,
+    /// Direct I/O changes the flags of the descriptor, so writer and reader take turns.
+    file: Mutex<File>,
     /// Space that must stay free on its file system.
     reserve_bytes: u64,
 }
@@ -41,7 +43,7 @@ impl Spool {
             return Err(SpoolError::InMemory);
         }
         let spool = Spool {
-            file: tempfile::tempfile_in(directory)?,
+            file: tempfile::tempfile_in(directory)?.into(),
             reserve_bytes,
         };
         spool.check_room(size_bytes).map(|()| spool)
@@ -49,7 +51,7 @@ impl Spool {
 
     /// Checks that the reserve stays free if the file grows by `more_bytes`.
     pub fn check_room(&self, more_bytes: u64) -> Result<(), SpoolError> {
-        let space = fstatvfs(&self.file).map_err(io::Error::from)?;
+        let space = fstatvfs(&*self.file()).map_err(io::Error::from)?;
         let free_bytes = space.f_bavail.saturating_mul(space.f_frsize);
         match free_bytes >= self.reserve_bytes.saturating_add(more_bytes) {
             true => Ok(()),
@@ -62,20 +64,24 @@ impl Spool {
         self.check_room(bytes.len() as u64)?;
         let mut pages = PageBuffer::new();
         pages.extend_from_slice(bytes);
-        let write = || bulk::write_direct(&self.file, &pages, offset);
+        let write = || bulk::write_direct(&self.file(), &pages, offset);
         Ok(pace::step(bytes.len(), write)?)
     }
 
     /// Reads whole pages.
     pub fn read(&self, offset: u64, size_bytes: usize) -> Result<Vec<u8>, SpoolError> {
-        Ok(bulk::read_range_direct(&self.file, offset, size_bytes)?)
+        Ok(bulk::read_range_direct(&self.file(), offset, size_bytes)?)
+    }
+
+    fn file(&self) -> MutexGuard<'_, File> {
+        self.file.lock().expect("a panic ends the process")
     }
 }
 
 impl Drop for Spool {
     fn drop(&mut self) {
         // Ignore errors: closing the file frees the rest at once.
-        let _ = bulk::shrink(&self.file, 0);
+        let _ = bulk::shrink(&self.file(), 0);
     }
 }
 

@@ -277,7 +277,7 @@ pub const SNAPSHOT_BLOB_BYTES: usize = 32 * KIB as usize;
 pub const SNAPSHOT_CHUNK_BYTES: usize = 16 * SNAPSHOT_BLOB_BYTES;
 /// Sum of the times for which writes wait for a snapshot that waits for its client.
 pub const SNAPSHOT_WRITE_WAIT_MAX: Duration = Duration::from_secs(1);
-/// Longest time for which writes wait without a break for a snapshot that reads ahead. Below the usual deadline of 5 s.
+/// Longest time for which one write waits for a snapshot that reads ahead. Below the usual deadline of 5 s.
 pub const SNAPSHOT_AHEAD_WAIT_MAX: Duration = Duration::from_secs(3);
 /// Snapshots and hashes that a member computes at a time.
 pub const BACKUPS_MAX: usize = 4;

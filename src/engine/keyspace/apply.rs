@@ -596,6 +596,7 @@ impl ApplyJob {
                 steps.take_many(DELETE_STEPS - 1 + reclaim.charge());
                 if *prev_kv {
                     let newest = versions.newest();
+                    steps.take_many(newest.expand_steps());
                     response.prev_kvs.push(packer.pack(
                         key.bytes(),
                         newest,

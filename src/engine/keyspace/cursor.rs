@@ -88,10 +88,9 @@ impl Selection {
         selection
     }
 
-    /// Adds the next key of the response.
-    pub(super) fn add(&mut self, key: &Key, record: &Record) {
-        let size = answer::wire_size(key.bytes(), record, self.parts);
-        self.note(size, || key.clone());
+    /// Adds the next key of the response, with its size there.
+    pub(super) fn add(&mut self, key: &Key, size_bytes: usize) {
+        self.note(size_bytes, || key.clone());
     }
 
     fn note(&mut self, size_bytes: usize, key: impl FnOnce() -> Key) {

@@ -61,10 +61,10 @@ impl Dropped {
 }
 
 impl Keyspace {
-    /// Returns the memory of the versions that only readers and snapshots keep.
+    /// Returns the memory of the versions that only readers and snapshots keep, and of the values that a write sorts.
     #[must_use]
     pub fn reader_bytes(&self) -> u64 {
-        self.dropped.size_bytes + self.retained_bytes()
+        self.dropped.size_bytes + self.retained_bytes() + self.sorted_bytes.get() as u64
     }
 
     /// Frees what readers and snapshots no longer need, for the rest of the slice. Returns whether more is left.
@@ -75,7 +75,9 @@ impl Keyspace {
     }
 
     /// Lets the next slices check every dropped version. Otherwise they stop at the first one that a reader still holds.
+    /// Follows each measurement.
     pub(crate) fn check_dropped(&mut self) {
+        self.sorted_bytes.take();
         self.dropped.unchecked_count = self.dropped.records.len();
     }
 }

@@ -160,7 +160,7 @@ pub struct Keyspace {
     cursors: RefCell<Pins>,
     snapshots: Snapshots,
     dropped: Dropped,
-    /// See [`Keyspace::take_sorted_bytes`].
+    /// Most memory that a sort without a cursor has held in expanded values since the last tick.
     sorted_bytes: Cell<usize>,
     reclaim: Reclaim,
     attempts: AttemptTable,
@@ -239,16 +239,22 @@ impl Keyspace {
         record.map_or(0, |record| record.value_bytes() as u64)
     }
 
-    /// Returns the memory of a response with the committed keys of a range. Stops after `limit` keys, deleted or not, or
-    /// when `visits` are used up. A single key needs no visit.
+    /// Returns the memory of a response with the keys of a range at a revision, or at the committed one for zero. Stops after
+    /// `limit` keys, deleted or not, or when `visits` are used up. A single key needs no visit.
     pub(crate) fn range_bytes(
         &self,
         range: &request::KeyRange,
+        revision: i64,
         mut limit: u64,
         visits: &mut u32,
     ) -> u64 {
+        let at = if revision > 0 {
+            revision
+        } else {
+            self.committed_revision()
+        };
         if range.range_end.is_empty() {
-            return self.value_bytes(&range.key, self.committed_revision());
+            return self.value_bytes(&range.key, at);
         }
         let mut size = 0;
         self.keys.scan(&span::Span::of(range), |key, versions| {
@@ -256,7 +262,7 @@ impl Keyspace {
                 return ControlFlow::Break(());
             }
             (*visits, limit) = (*visits - 1, limit - 1);
-            if let Some(record) = versions.live_at(self.committed_revision()) {
+            if let Some(record) = versions.live_at(at) {
                 size += size_of::<request::KeyValue>() + key.bytes().len() + record.value_bytes();
             }
             ControlFlow::Continue(())

@@ -98,7 +98,7 @@ pub(super) struct Scan {
 
 #[derive(Clone, Debug)]
 enum Phase {
-    /// Measures the values that a sort will expand, so that the caller can book them first.
+    /// Measures the values that a sort will hold or expand, so that the caller can book them first.
     Size(Box<Sizing>),
     /// Visits keys until none that follows can be in the response.
     Select,
@@ -110,13 +110,13 @@ enum Phase {
     Emit,
 }
 
-/// Packed values among the keys that a sort by value has visited so far.
+/// Values that a sort by value has visited so far.
 #[derive(Clone, Debug)]
 struct Sizing {
     rest: Span,
     candidate_count: usize,
-    size_bytes: usize,
-    largest_bytes: usize,
+    /// Sum and largest size: of all values, and of the packed ones.
+    sizes: [(usize, usize); 2],
 }
 
 impl Scan {
@@ -161,6 +161,7 @@ impl Scan {
             sorted: BTreeMap::new(),
             expanded_bytes: 0,
             expanded_bytes_max: 0,
+            compared_bytes_max: 0,
             limits_single_key: false,
             matched: 0,
             count: 0,
@@ -176,8 +177,7 @@ impl Scan {
             Phase::Size(Box::new(Sizing {
                 rest: span.clone(),
                 candidate_count: 0,
-                size_bytes: 0,
-                largest_bytes: 0,
+                sizes: Default::default(),
             }))
         } else {
             Phase::Select
@@ -270,6 +270,11 @@ impl Scan {
         };
         collector.measured = Some(Box::new(Selection::new(order, collector.parts, &kvs)));
         collector.packer = Packer::default();
+        for ((_, key), ranked) in &mut collector.sorted {
+            if let Ranked::Version(record, _) = ranked {
+                *ranked = Ranked::Measured(answer::wire_size(key.bytes(), record, collector.parts));
+            }
+        }
         let at = collector.at;
         Cursor::new(keyspace, self.clone(), at, sorted_count * SORTED_KEY_BYTES)
     }
@@ -289,16 +294,15 @@ impl Scan {
         }
     }
 
-    /// Measures packed values for what is left of the slice. Returns whether the sort may begin.
+    /// Measures values for what is left of the slice. Returns whether the sort may begin.
     #[cold]
     fn size(&mut self, keyspace: &Keyspace, steps: &mut Steps) -> bool {
         let (Phase::Size(sizing), collector) = (&mut self.phase, &mut self.collector) else {
             return true;
         };
-        let has_packed = keyspace.packing.packed_away_bytes > 0;
         let mut is_complete = true;
         keyspace.keys.walk(&mut sizing.rest, false, |_, versions| {
-            let is_needed = has_packed && sizing.candidate_count < collector.candidates;
+            let is_needed = sizing.candidate_count < collector.candidates;
             if !(is_needed && steps.take()) {
                 is_complete = !is_needed;
                 return ControlFlow::Break(Bound::Included(()));
@@ -306,16 +310,18 @@ impl Scan {
             let record = versions.live_at(collector.at);
             if let Some(record) = record.filter(|record| collector.filters.pass(record)) {
                 sizing.candidate_count += 1;
-                sizing.size_bytes += expanded_bytes(record);
-                sizing.largest_bytes = sizing.largest_bytes.max(expanded_bytes(record));
+                let sizes = [record.value_bytes(), expanded_bytes(record)];
+                for ((sum, largest), size) in sizing.sizes.iter_mut().zip(sizes) {
+                    (*sum, *largest) = (*sum + size, size.max(*largest));
+                }
             }
             ControlFlow::Continue(())
         });
         if is_complete {
-            let by_limit = sizing
-                .largest_bytes
-                .saturating_mul(collector.limit.saturating_add(1));
-            collector.expanded_bytes_max = sizing.size_bytes.min(by_limit);
+            let count = collector.limit.saturating_add(1);
+            [collector.compared_bytes_max, collector.expanded_bytes_max] = sizing
+                .sizes
+                .map(|(sum, largest)| sum.min(largest.saturating_mul(count)));
             self.phase = Phase::Select;
         }
         is_complete && !collector.is_too_large()
@@ -461,11 +467,13 @@ struct Collector {
     measured: Option<Box<Selection>>,
     /// The best `limit` candidates so far, best first, equal ones in key order. Kept in order all the
     /// time: sorting a million keys at the end could not be cut into slices.
-    sorted: BTreeMap<(Rank, Key), (Record, Bases)>,
+    sorted: BTreeMap<(Rank, Key), Ranked>,
     /// Size of the values in `sorted` that are expanded.
     expanded_bytes: usize,
     /// Most of that at any time, as measured before the sort.
     expanded_bytes_max: usize,
+    /// The same with the plain values, which are shared with the keyspace.
+    compared_bytes_max: usize,
     /// Whether a single key may be too large.
     limits_single_key: bool,
     /// Keys that passed the filters.
@@ -509,7 +517,7 @@ impl Collector {
         newer: impl FnOnce() -> I,
     ) {
         if let Some(selection) = &mut self.measured {
-            return selection.add(key, record);
+            return selection.add(key, answer::wire_size(key.bytes(), record, self.parts));
         }
         let kv = self.packer.pack(key.bytes(), record, self.parts, newer);
         self.packed_bytes += kv.held_bytes();
@@ -525,7 +533,7 @@ impl Collector {
             1 if let [single] = &self.kvs[..] => single.held_bytes(),
             _ => self.packed_bytes + self.expanded_bytes + self.sorted.len() * SORTED_KEY_BYTES,
         };
-        size_bytes.max(self.expanded_bytes_max) > self.whole_bytes_max
+        size_bytes.max(self.compared_bytes_max) > self.whole_bytes_max
     }
 
     /// Whether no key that follows can be in the response.
@@ -555,7 +563,10 @@ impl Collector {
             Some(SortTarget::Value) => {
                 steps.take_many(record.expand_steps());
                 self.expanded_bytes += expanded_bytes(record);
-                Target::Value(versions.plain(record).into_owned())
+                Target::Value(
+                    versions.plain(record).into_owned(),
+                    record.form() != Form::Plain,
+                )
             }
             Some(SortTarget::Key) | None => return,
         };
@@ -564,15 +575,19 @@ impl Collector {
         } else {
             Rank::Ascending(target)
         };
-        let bases = Bases::new(record, || versions.after(record));
-        self.sorted
-            .insert((rank, key.clone()), (record.clone(), bases));
+        let ranked = match self.measured {
+            Some(_) => Ranked::Measured(answer::wire_size(key.bytes(), record, self.parts)),
+            None => Ranked::Version(
+                record.clone(),
+                Bases::new(record, || versions.after(record)),
+            ),
+        };
+        self.sorted.insert((rank, key.clone()), ranked);
         // The worst can never be in the answer.
         if self.sorted.len() > self.limit
-            && let Some(((rank, _), (worst, _))) = self.sorted.pop_last()
-            && rank.has_value()
+            && let Some(((worst, _), _)) = self.sorted.pop_last()
         {
-            self.expanded_bytes -= expanded_bytes(&worst);
+            self.expanded_bytes -= worst.expanded_bytes();
         }
     }
 
@@ -586,12 +601,18 @@ impl Collector {
             if !steps.take_many(EMIT_STEPS) {
                 return false;
             }
-            let ((rank, key), (record, bases)) = self.sorted.pop_first().expect("it is not empty");
-            if rank.has_value() {
-                self.expanded_bytes -= expanded_bytes(&record);
+            let ((rank, key), ranked) = self.sorted.pop_first().expect("it is not empty");
+            self.expanded_bytes -= rank.expanded_bytes();
+            match ranked {
+                Ranked::Version(record, bases) => {
+                    self.pay_expansion(&record, steps);
+                    self.add(&key, &record, || bases.iter());
+                }
+                Ranked::Measured(size_bytes) => {
+                    let selection = self.measured.as_mut().expect("only a cursor measures");
+                    selection.add(&key, size_bytes);
+                }
             }
-            self.pay_expansion(&record, steps);
-            self.add(&key, &record, || bases.iter());
         }
         true
     }
@@ -614,17 +635,21 @@ enum Rank {
 }
 
 impl Rank {
-    fn has_value(&self) -> bool {
-        let (Rank::Ascending(target) | Rank::Descending(Reverse(target))) = self;
-        matches!(target, Target::Value(_))
+    fn expanded_bytes(&self) -> usize {
+        match self {
+            Rank::Ascending(Target::Value(plain, true))
+            | Rank::Descending(Reverse(Target::Value(plain, true))) => plain.value_bytes(),
+            _ => 0,
+        }
     }
 }
 
-impl Keyspace {
-    /// Returns the most memory that a sort without a cursor has held in expanded values since the last call.
-    pub(crate) fn take_sorted_bytes(&self) -> u64 {
-        self.sorted_bytes.take() as u64
-    }
+/// Version that a sort has ranked.
+#[derive(Clone, Debug)]
+enum Ranked {
+    Version(Record, Bases),
+    /// Its size in the response. A cursor may wait for long, so it must not keep values alive that it has not booked.
+    Measured(usize),
 }
 
 /// Returns the memory that a plain copy of a version adds.
@@ -636,16 +661,17 @@ fn expanded_bytes(record: &Record) -> usize {
 #[derive(Clone, Debug)]
 enum Target {
     Number(i64),
-    Value(Plain<'static>),
+    /// With whether it is an expanded copy.
+    Value(Plain<'static>, bool),
 }
 
 impl Ord for Target {
     fn cmp(&self, other: &Target) -> Ordering {
         match (self, other) {
             (Target::Number(one), Target::Number(other)) => one.cmp(other),
-            (Target::Value(one), Target::Value(other)) => one.value().cmp(other.value()),
-            (Target::Number(_), Target::Value(_)) => Ordering::Less,
-            (Target::Value(_), Target::Number(_)) => Ordering::Greater,
+            (Target::Value(one, _), Target::Value(other, _)) => one.value().cmp(other.value()),
+            (Target::Number(_), Target::Value(..)) => Ordering::Less,
+            (Target::Value(..), Target::Number(_)) => Ordering::Greater,
         }
     }
 }

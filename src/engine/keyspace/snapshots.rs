@@ -107,6 +107,15 @@ impl SnapshotHandle {
         self.0.ended.store(reason as u8, Ordering::Relaxed);
     }
 
+    /// Returns the time for which writes may wait for this snapshot.
+    fn waited_max(&self) -> Duration {
+        match self.0.reads_ahead.load(Ordering::Relaxed) {
+            true => SNAPSHOT_AHEAD_WAIT_MAX,
+            false if self.0.is_stalled.load(Ordering::Relaxed) => Duration::ZERO,
+            false => SNAPSHOT_WRITE_WAIT_MAX,
+        }
+    }
+
     fn is_closed(&self) -> bool {
         Arc::strong_count(&self.0) == 1
     }
@@ -278,33 +287,36 @@ impl Keyspace {
     }
 
     /// Charges a wait of writes to each snapshot that retains at least `retained_bytes`. Ends it if its client has stalled,
-    /// or if writes have waited enough. Returns whether any of them goes on.
-    pub(crate) fn wait_for_snapshots(&mut self, retained_bytes: u64, waited: Duration) -> bool {
+    /// or if writes have waited enough. Returns whether writes go on waiting.
+    ///
+    /// With `needs_packing`, writes also wait briefly for an ended snapshot: packing resumes only once it is gone.
+    pub(crate) fn wait_for_snapshots(
+        &mut self,
+        retained_bytes: u64,
+        waited: Duration,
+        needs_packing: bool,
+    ) -> bool {
         let mut goes_on = false;
         for open in &mut self.snapshots.open {
-            if open.retained_bytes < retained_bytes || open.handle.ended().is_some() {
+            if open.retained_bytes < retained_bytes {
                 continue;
             }
-            let progress = &open.handle.0;
-            let waited_max = match progress.reads_ahead.load(Ordering::Relaxed) {
-                true => SNAPSHOT_AHEAD_WAIT_MAX,
-                false if progress.is_stalled.load(Ordering::Relaxed) => Duration::ZERO,
-                false => SNAPSHOT_WRITE_WAIT_MAX,
-            };
             open.waited += waited;
-            match open.waited >= waited_max {
-                true => open.handle.end(SnapshotEnded::Budget),
-                false => goes_on = true,
+            if open.handle.ended().is_none() && open.waited >= open.handle.waited_max() {
+                open.handle.end(SnapshotEnded::Budget);
+                open.waited = Duration::ZERO;
             }
+            goes_on |= open.handle.ended().is_none()
+                || needs_packing && open.waited < SNAPSHOT_WRITE_WAIT_MAX;
         }
         goes_on
     }
 
-    /// Notes that no write waits. A snapshot that reads ahead is charged only for the present wait.
-    pub(crate) fn forgive_snapshots(&mut self) {
+    /// Notes the longest time for which any write has been waiting. A snapshot that reads ahead is charged no more.
+    pub(crate) fn limit_snapshot_waits(&mut self, longest: Duration) {
         for open in &mut self.snapshots.open {
             if open.handle.0.reads_ahead.load(Ordering::Relaxed) {
-                open.waited = Duration::ZERO;
+                open.waited = open.waited.min(longest);
             }
         }
     }

@@ -607,12 +607,7 @@ impl Turns {
         if self.heap.is_due(now) {
             let (used_bytes, shard) = ((self.core.memory_used_bytes)(), &mut self.core.shard);
             (self.core.apply_budget)(shard);
-            // A shard subtracts the memory of its own readers itself.
-            let own_bytes = shard.keyspace().reader_bytes();
-            let used_bytes = used_bytes.saturating_sub(self.heap.exchange_reader_bytes(own_bytes));
-            let usage = self
-                .heap
-                .measure(used_bytes, shard.keyspace().freed_bytes(), now);
+            let usage = self.heap.measure_shard(used_bytes, shard.keyspace(), now);
             self.heap.perform(shard.heap_measured(usage, now));
         }
     }

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use kontiki_engine::base::Instant;
 use kontiki_engine::base::limits::{MEMORY_MEASURE_IDLE, MIB, SLICE_STEPS_MAX};
+use kontiki_engine::keyspace::Keyspace;
 use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::shard::replay::Replayer;
 use kontiki_engine::shard::{HeapEffects, HeapUsage};
@@ -15,8 +16,8 @@ const MEASURE_TURNOVER_BYTES: u64 = 2 * MIB;
 /// See [`HeapUsage::freed_bytes`].
 static FREED_BYTES: AtomicU64 = AtomicU64::new(0);
 
-/// Sum of [`Keyspace::reader_bytes`](kontiki_engine::keyspace::Keyspace::reader_bytes) over all shards.
-static READER_BYTES: AtomicU64 = AtomicU64::new(0);
+/// Sums of [`Keyspace::reader_bytes`] and of [`Keyspace::stored_bytes`] over all shards.
+static KEYSPACE_BYTES: [AtomicU64; 2] = [const { AtomicU64::new(0) }; 2];
 
 /// Measurements of the heap for one shard.
 #[derive(Default)]
@@ -27,8 +28,8 @@ pub struct HeapMeter {
     /// Values of [`heap::thread_turnover_bytes`] and of the shard's freed bytes at that time.
     turnover_bytes: u64,
     freed_bytes: u64,
-    /// Part of [`READER_BYTES`] that this shard has added.
-    reader_bytes: u64,
+    /// Part of [`KEYSPACE_BYTES`] that this shard has added.
+    keyspace_bytes: [u64; 2],
     /// Held during a pass.
     bypass: Option<CacheBypass>,
 }
@@ -55,20 +56,38 @@ impl HeapMeter {
         heap::thread_turnover_bytes() - self.turnover_bytes >= MEASURE_TURNOVER_BYTES
     }
 
-    /// Publishes the memory that only this shard's readers keep. Returns that of the other shards.
-    pub(super) fn exchange_reader_bytes(&mut self, own_bytes: u64) -> u64 {
-        let before = std::mem::replace(&mut self.reader_bytes, own_bytes);
-        READER_BYTES.fetch_add(own_bytes.wrapping_sub(before), Ordering::Relaxed) - before
+    /// Completes the measurement of a running shard. `used_bytes` is without the memory that clients have booked.
+    pub(super) fn measure_shard(
+        &mut self,
+        used_bytes: u64,
+        keyspace: &Keyspace,
+        now: Instant,
+    ) -> HeapUsage {
+        let own = [keyspace.reader_bytes(), keyspace.stored_bytes()];
+        let before = std::mem::replace(&mut self.keyspace_bytes, own);
+        let [reader_bytes, stored_bytes] = [0, 1].map(|at| {
+            let change = own[at].wrapping_sub(before[at]);
+            KEYSPACE_BYTES[at]
+                .fetch_add(change, Ordering::Relaxed)
+                .wrapping_add(change)
+        });
+        // Clients also book values that they share with a keyspace, which must not hide the data of other shards.
+        let used_bytes = used_bytes.saturating_sub(reader_bytes).max(stored_bytes);
+        // The shard subtracts the memory of its own readers.
+        self.measure(used_bytes + own[0], keyspace.freed_bytes(), now);
+        self.usage.other_reader_bytes = reader_bytes - own[0];
+        self.usage
     }
 
     /// Completes the measurement that has just returned `used_bytes`.
-    pub(super) fn measure(&mut self, used_bytes: u64, freed_bytes: u64, now: Instant) -> HeapUsage {
+    fn measure(&mut self, used_bytes: u64, freed_bytes: u64, now: Instant) -> HeapUsage {
         (self.measured_at, self.turnover_bytes) = (now, heap::thread_turnover_bytes());
         let before = std::mem::replace(&mut self.freed_bytes, freed_bytes);
         // The keyspace of an installed checkpoint counts from zero.
         let freed = self.freed_bytes.saturating_sub(before);
         self.usage = HeapUsage {
             used_bytes,
+            other_reader_bytes: 0,
             hole_bytes: heap::hole_bytes(),
             free_page_bytes: heap::free_page_bytes(),
             freed_bytes: FREED_BYTES.fetch_add(freed, Ordering::Relaxed) + freed,

@@ -176,7 +176,14 @@ impl Sender {
                 if sorted_bytes > sort_bytes {
                     sorting.set(sorted_bytes);
                 }
-                *range = self.ask_leg(cursor).await?;
+                // A sort has booked its memory, and must not hold values while it waits behind stalled pages.
+                *range = match cursor.sort_bytes() {
+                    0 => self.ask_leg(cursor).await?,
+                    _ => {
+                        self.end_turn();
+                        self.ask_now(ReadRequest::Cursor(cursor).into()).await?.1
+                    }
+                };
             }
         }
         self.end_turn();
@@ -324,6 +331,10 @@ impl Sender {
             None
         };
         self.turn[1] = futures_lite::future::or(in_line, passing).await;
+        self.ask_now(request).await
+    }
+
+    async fn ask_now(&mut self, request: Request) -> Result<(Header, RangeResponse), Status> {
         match self.client.ask_shard(self.shard, request).await? {
             (header, Response::Range(page)) => {
                 let sizes = page.kvs.iter().map(KeyValue::held_bytes);

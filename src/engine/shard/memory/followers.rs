@@ -21,7 +21,7 @@ use crate::base::{Index, Instant, MemberId};
 use crate::raft::{Role, majority_size, majority_value};
 use crate::shard::Shard;
 use crate::shard::event::{MemoryReport, Notice, PeerMessage};
-use crate::shard::size::request_cost_bytes;
+use crate::shard::state::evaluate::cost_bytes;
 
 /// Time after which a report is repeated, because it may be lost.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(2);
@@ -121,13 +121,13 @@ impl Shard {
         }
     }
 
-    /// Returns whether writes wait, because they have room only if certain followers respond, or catch up.
+    /// Returns whether the next write waits, because it has room only if certain followers respond, or catch up.
     pub(in crate::shard) fn awaits_reports(&self) -> bool {
         let unsure_bytes = self.memory.followers.unsure_bytes;
         unsure_bytes.is_some_and(|bytes| {
-            let next = self.requests.writes.first();
-            let added_bytes = next.map_or(0, |write| request_cost_bytes(&write.request));
-            self.state.keyspace.size_bytes() + added_bytes >= bytes
+            let (keyspace, next) = (&self.state.keyspace, self.requests.writes.first());
+            let cost = next.map_or(0, |write| cost_bytes(&write.request, keyspace));
+            cost > 0 && keyspace.size_bytes() + cost >= bytes
         })
     }
 
@@ -195,8 +195,8 @@ impl Shard {
     fn update_majority_capacity(&mut self, now: Instant) {
         let capacities = self.other_voters().filter_map(|(_, report)| report);
         let least_bytes = capacities.map(|report| report.capacity_bytes).min();
-        let sure_bytes = self.majority_capacity(least_bytes.unwrap_or(u64::MAX), now);
-        let possible_bytes = self.majority_capacity(u64::MAX, now);
+        let sure_bytes = self.majority_capacity(least_bytes, now);
+        let possible_bytes = self.majority_capacity(None, now);
         let budgets = &mut self.memory.followers;
         budgets.unsure_bytes = sure_bytes.filter(|_| {
             sure_bytes < possible_bytes && !self.settings.planted.has(Defect::ReportsErased)
@@ -206,8 +206,8 @@ impl Shard {
     }
 
     /// Returns the capacity of a reachable majority. A voter whose first response may still come counts with `awaited_bytes`.
-    /// So does a voter that lags, if there is no such majority without it.
-    fn majority_capacity(&self, awaited_bytes: u64, now: Instant) -> Option<u64> {
+    /// `None` assumes room there, and also at a voter that lags, if there is no such majority without it.
+    fn majority_capacity(&self, awaited_bytes: Option<u64>, now: Instant) -> Option<u64> {
         let Budgets {
             since,
             reports,
@@ -230,15 +230,15 @@ impl Shard {
                         .map_or(u64::MAX, |report| report.capacity_bytes),
                 )
             } else {
-                Some(awaited_bytes)
+                Some(awaited_bytes.unwrap_or(u64::MAX))
             }
         };
         let voters = &self.raft.membership().voters;
         let current = voters.iter().filter(|id| !lagging.contains_key(id));
         let needs_lagging = current.filter_map(capacity).count() < majority_size(voters.len());
         majority_value(voters.iter().map(|id| {
-            let is_awaited = needs_lagging && lagging.contains_key(id);
-            capacity(id).map(|bytes| if is_awaited { awaited_bytes } else { bytes })
+            let is_awaited = awaited_bytes.is_none() && needs_lagging && lagging.contains_key(id);
+            capacity(id).map(|bytes| if is_awaited { u64::MAX } else { bytes })
         }))
     }
 

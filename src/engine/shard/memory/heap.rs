@@ -21,6 +21,8 @@ use crate::shard::Shard;
 pub struct HeapUsage {
     /// Allocated memory, without that of clients.
     pub used_bytes: u64,
+    /// Sum of [`Keyspace::reader_bytes`] over the other shards. It is no part of `used_bytes`.
+    pub other_reader_bytes: u64,
     pub hole_bytes: u64,
     /// Free pages that are still resident.
     pub free_page_bytes: u64,

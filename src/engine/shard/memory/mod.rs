@@ -152,14 +152,13 @@ impl Shard {
     }
 
     pub(in crate::shard) fn memory_measured(&mut self, used_bytes: u64, now: Instant) {
-        self.state.keyspace.check_dropped();
         let (memory, keyspace) = (&mut self.memory, &self.state.keyspace);
         // A tick may repeat the last measurement. The keyspace's growth since then must still count.
         if used_bytes != memory.measured_bytes || used_bytes == 0 {
             memory.measured_bytes = used_bytes;
             let reader_bytes = match self.settings.planted.has(Defect::ReadersCounted) {
                 true => 0,
-                false => keyspace.reader_bytes() + keyspace.take_sorted_bytes(),
+                false => keyspace.reader_bytes(),
             };
             memory.keyspace_bytes = keyspace.stored_bytes() + reader_bytes;
         }
@@ -175,6 +174,7 @@ impl Shard {
         self.memory
             .exhausted_at
             .take_if(|at| !is_leader || has_room && now.since(*at) >= ALARM_TIME);
+        self.state.keyspace.check_dropped();
         self.warn_of_limits(now);
     }
 

@@ -24,7 +24,11 @@ impl Shard {
         let has_siblings = !self.settings.prefixes.is_empty();
         // Under the alarm no write of this shard needs their memory.
         let used_bytes = match has_siblings || !self.state.cluster.in_force(AlarmKind::NoSpace) {
-            true => self.memory_used_bytes() + keyspace.retained_bytes(),
+            true => {
+                self.memory_used_bytes()
+                    + keyspace.retained_bytes()
+                    + self.state.heap.usage.other_reader_bytes
+            }
             false => 0,
         };
         // Once packing lags, the values that it must leave plain count against every snapshot.
@@ -36,9 +40,11 @@ impl Shard {
             true => 0,
             false => room_bytes.max(thresholds.retained_bytes + 1),
         };
-        let has_writes = match self.raft.role() {
-            Role::Leader => !self.requests.writes.is_empty(),
-            _ => self.state.applier.has_work(),
+        let needs_packing =
+            stops_packing && self.memory_used_bytes() >= thresholds.snapshot_wait_bytes;
+        let longest_wait = match self.raft.role() {
+            Role::Leader => self.requests.longest_write_wait(now),
+            _ => self.state.applier.has_work().then_some(Duration::MAX),
         };
         let (memory, keyspace) = (&mut self.memory, &mut self.state.keyspace);
         keyspace.press_snapshots(costly_bytes);
@@ -50,12 +56,10 @@ impl Shard {
             since => since.map_or(Duration::ZERO, |since| now.since(since)),
         };
         memory.awaits_snapshots =
-            room_bytes == 0 && keyspace.wait_for_snapshots(costly_bytes, waited);
+            room_bytes == 0 && keyspace.wait_for_snapshots(costly_bytes, waited, needs_packing);
         memory.snapshot_wait_since =
-            (memory.awaits_snapshots && (has_writes || has_siblings)).then_some(now);
-        if !has_writes && memory.snapshot_wait_since.is_none() {
-            keyspace.forgive_snapshots();
-        }
+            (memory.awaits_snapshots && longest_wait.is_some()).then_some(now);
+        keyspace.limit_snapshot_waits(longest_wait.unwrap_or_default());
     }
 
     /// Ends the cursors that keep compacted versions, if the quota or the budget is reached.

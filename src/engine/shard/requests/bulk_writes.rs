@@ -100,6 +100,14 @@ impl BulkWrites {
         self.waiting.is_empty()
     }
 
+    /// Returns about the time for which a write waits for its turn.
+    pub(super) fn wait(&self) -> Duration {
+        match self.is_empty() {
+            true => Duration::ZERO,
+            false => self.last_wait,
+        }
+    }
+
     /// Returns whether a waiting write has room in the window.
     pub(crate) fn is_due(&self) -> bool {
         !self.waiting.is_empty()

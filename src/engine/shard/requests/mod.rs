@@ -27,6 +27,7 @@ mod write_rounds;
 pub(crate) mod writes;
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use self::announcement::Announcement;
 use self::auth::{Checks, Unidentified};
@@ -119,6 +120,12 @@ impl Requests {
             awaits,
             begun: self.pending.now,
         })
+    }
+
+    /// Returns the time for which the first write has been waiting for its evaluation, with that of large writes before it.
+    pub(crate) fn longest_write_wait(&self, now: Instant) -> Option<Duration> {
+        let first = self.pending.get(self.writes.first()?.key)?;
+        Some(now.since(first.begun) + self.bulk.wait())
     }
 
     /// Takes the next write out of the queue, to be evaluated or forwarded.

@@ -57,7 +57,7 @@ pub fn returned_bytes(request: &WriteRequest, keyspace: &Keyspace, visits: &mut 
             keyspace.value_bytes(&put.key, keyspace.committed_revision())
         }
         WriteRequest::DeleteRange(deletion) if deletion.prev_kv => {
-            keyspace.range_bytes(&deletion.range, u64::MAX, visits)
+            keyspace.range_bytes(&deletion.range, 0, u64::MAX, visits)
         }
         WriteRequest::Txn(txn) => returned_by_txn(txn, keyspace, visits),
         _ => 0,
@@ -70,13 +70,18 @@ fn returned_by_txn(txn: &TxnRequest, keyspace: &Keyspace, visits: &mut u32) -> u
             if !read.count_only && (!read.keys_only || read.sort_target == SortTarget::Value) =>
         {
             let limit = u64::try_from(read.limit).ok().filter(|limit| *limit > 0);
-            keyspace.range_bytes(&read.range, limit.unwrap_or(u64::MAX), visits)
+            keyspace.range_bytes(
+                &read.range,
+                read.revision,
+                limit.unwrap_or(u64::MAX),
+                visits,
+            )
         }
         RequestOp::Put(put) if put.prev_kv => {
             keyspace.value_bytes(&put.key, keyspace.committed_revision())
         }
         RequestOp::DeleteRange(deletion) if deletion.prev_kv => {
-            keyspace.range_bytes(&deletion.range, u64::MAX, visits)
+            keyspace.range_bytes(&deletion.range, 0, u64::MAX, visits)
         }
         RequestOp::Txn(nested) => returned_by_txn(nested, keyspace, visits),
         _ => 0,

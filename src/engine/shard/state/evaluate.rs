@@ -444,16 +444,7 @@ impl Shard {
             // Operators must log in to clear an alarm, and must be able to return to the source of a migration.
             return self.storage.check_room(0);
         }
-        let cost = match request {
-            WriteRequest::Put(put) => put_cost_bytes(put, &self.state.keyspace),
-            WriteRequest::Txn(txn) => txn_cost_bytes(txn, &self.state.keyspace),
-            WriteRequest::V2(write) => write.cost_bytes(),
-            WriteRequest::Lease(LeaseRequest::Grant { .. }) => LEASE_COST_BYTES,
-            WriteRequest::Migrate(step) if let MigrationStep::Copy { batch, .. } = &**step => {
-                batch.size_bytes() as u64
-            }
-            _ => 0,
-        };
+        let cost = cost_bytes(request, &self.state.keyspace);
         self.check_writable(cost)?;
         if cost == 0 {
             return Ok(());
@@ -625,6 +616,21 @@ pub(crate) fn response(answer: Option<ApplyResponse>) -> Response {
         }
         ApplyResponse::LeasesCheckpointed | ApplyResponse::Copied => Response::Permitted,
         ApplyResponse::LeaseEnded => Response::Lease(LeaseResponse::Revoked),
+    }
+}
+
+/// Returns the bytes that a write may add; zero for a write that needs no space.
+#[inline]
+pub(in crate::shard) fn cost_bytes(request: &WriteRequest, keyspace: &Keyspace) -> u64 {
+    match request {
+        WriteRequest::Put(put) => put_cost_bytes(put, keyspace),
+        WriteRequest::Txn(txn) => txn_cost_bytes(txn, keyspace),
+        WriteRequest::V2(write) => write.cost_bytes(),
+        WriteRequest::Lease(LeaseRequest::Grant { .. }) => LEASE_COST_BYTES,
+        WriteRequest::Migrate(step) if let MigrationStep::Copy { batch, .. } = &**step => {
+            batch.size_bytes() as u64
+        }
+        _ => 0,
     }
 }
 

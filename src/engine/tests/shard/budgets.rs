@@ -286,6 +286,25 @@ fn lagging_follower_is_not_full() {
     }
 }
 
+/// Goal: the report of a small voter that is down does not make writes wait for a large one that lags.
+#[test]
+fn lagging_follower_counts_with_its_own_report() {
+    let mut cluster = start(&[LARGE, LARGE, SMALL]);
+    grow_to(&mut cluster, 2 * SMALL);
+    cluster.paused.insert(THIRD);
+    cluster.run(3_000);
+    cluster.lose(
+        |_, _, message| matches!(message, PeerMessage::Raft { records, .. } if !records.is_empty()),
+    );
+    for _ in 0..6 {
+        cluster
+            .group
+            .ask(FIRST, put("k", random_value(3 * VALUE_BYTES as usize)));
+        cluster.run(100);
+        assert_eq!(cluster.group.member(FIRST).shard.queued_write_count(), 0);
+    }
+}
+
 /// Goal: the other memory of followers counts while it lasts, also if reports are lost. A raised budget counts too.
 #[test]
 fn reports_follow_the_memory() {

@@ -162,6 +162,34 @@ fn sort_is_measured_first() {
     }
 }
 
+/// Goal: a sorted cursor that waits for its turn keeps no value alive.
+#[test]
+fn waiting_sort_holds_no_values() {
+    for sort_target in [SortTarget::Mod, SortTarget::Value] {
+        let mut driver = with_documents(u64::MAX);
+        let sort = RangeRequest {
+            range: everything(),
+            sort_order: SortOrder::Ascend,
+            sort_target,
+            ..one(0)
+        };
+        let response = range(&mut driver, sort);
+        let budget_bytes = (KEYS * VALUE_BYTES / 4) as u64;
+        driver.shard.set_memory_budget(budget_bytes, u64::MAX);
+        driver.tick();
+        driver.settle();
+        let keyspace = driver.shard.keyspace();
+        assert!(keyspace.stored_bytes() < budget_bytes);
+        assert_eq!(keyspace.reader_bytes(), 0);
+        let values = all_keys(&mut driver, response).into_iter();
+        assert!(
+            values
+                .map(|kv| kv.value.expand())
+                .eq((0..KEYS).map(document))
+        );
+    }
+}
+
 /// Goal: a compare with a short value expands nothing, or counts the whole packed value. Plain values count as before.
 #[test]
 fn compares_count_what_they_expand() {

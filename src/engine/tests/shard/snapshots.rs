@@ -9,10 +9,10 @@ use kontiki_engine::keyspace::packed::HeldVersion;
 use kontiki_engine::keyspace::revision::Revision;
 use kontiki_engine::keyspace::snapshots::SnapshotEnded;
 use kontiki_engine::keyspace::version_scan::{ScanRequest, ScanResponse};
-use kontiki_engine::shard::Settings;
 use kontiki_engine::shard::event::{
     BackupSource, LocalRequest, ReadRequest, Refusal, Response, WriteRequest,
 };
+use kontiki_engine::shard::{HeapUsage, Prefixes, Settings};
 
 use crate::driver::{Disk, Driver, put, random_value, settings};
 use crate::group::Group;
@@ -271,6 +271,35 @@ fn writes_wait_for_a_disk() {
     assert_eq!(handle.ended(), Some(SnapshotEnded::Budget));
 }
 
+/// Goal: a snapshot ends if the member is far above its budget with what the snapshots of other shards retain.
+#[test]
+fn other_shards_count() {
+    let mut driver = start(|settings| {
+        settings.memory_budget_bytes = LIMIT_BYTES;
+        settings.prefixes = Prefixes::new(vec!["other/".into()]).unwrap();
+    });
+    write(&mut driver, 50, 1);
+    let source = begin(&mut driver);
+    source.scope.handle.note_reading_ahead();
+    write(&mut driver, 20, 2);
+    // The other shard is missing, so no response comes.
+    let (revision, physical) = (driver.shard.keyspace().committed_revision(), true);
+    driver.ask(vec![WriteRequest::Compact { revision, physical }.into()]);
+    driver.settle();
+    for (other_reader_bytes, ended) in [(300_000, None), (400_000, Some(SnapshotEnded::Budget))] {
+        let usage = HeapUsage {
+            other_reader_bytes,
+            ..HeapUsage::default()
+        };
+        driver.shard.heap_measured(usage, driver.now);
+        for _ in 0..2 {
+            driver.now = driver.now + SNAPSHOT_AHEAD_WAIT_MAX;
+            measure(&mut driver);
+        }
+        assert_eq!(source.scope.handle.ended(), ended);
+    }
+}
+
 /// Goal: edits replace no version that a snapshot holds, whose memory would be neither freed nor counted. The history is
 /// packed after the snapshot.
 #[test]
@@ -373,10 +402,23 @@ fn stalled_client_yields_to_packing() {
             stalled = Some((hold(&mut driver, &source).unwrap(), source));
         }
         let text = Vec::from_iter(value(0).iter().map(|byte| byte % 4));
-        let written = driver.call(put(&number.to_string(), text));
-        assert!(written.1.is_ok(), "key {number}: {written:?}");
+        // Further puts arrive before the call has noticed its end.
+        let is_ended = stalled
+            .as_ref()
+            .is_some_and(|(_, source)| source.scope.handle.ended().is_some());
+        let keys = (0..if is_ended { 5 } else { 1 }).map(|more| format!("{number}-{more}"));
+        let asked = driver.ask(keys.map(|key| put(&key, text.clone())).collect());
+        driver.settle();
+        stalled.take_if(|_| is_ended);
         measure(&mut driver);
-        stalled.take_if(|(_, source)| source.scope.handle.ended().is_some());
+        driver.settle();
+        for request in asked {
+            let written = driver.take(request);
+            assert!(
+                matches!(written, Some((_, Ok(_)))),
+                "key {number}: {written:?}"
+            );
+        }
     }
     assert!(stalled.is_none());
 }
