@@ -33,6 +33,7 @@ use self::shared::lock_to_reuse;
 use super::directory::{
     DirectoryError, is_out_of_space, may_exist, rename_durably, sync_directory,
 };
+use super::presence;
 use super::{bulk, pace};
 use kontiki_runtime::io::background::{NotTaken, RequestThread};
 use kontiki_runtime::io::{heap, mailbox};
@@ -173,6 +174,10 @@ impl Worker {
             CheckpointEffect::Block(block) => return self.write(&block),
             CheckpointEffect::Finish(id, source) => return self.finish(id, source),
             CheckpointEffect::Read(read) => return Some(self.read(read)),
+            // The path may lead to a new directory, such as that of a restore.
+            CheckpointEffect::Begin(_) if presence::is_directory_deleted(&self.directory) => {
+                (self.writing, self.open_error) = (None, Some(io::ErrorKind::NotFound.into()));
+            }
             CheckpointEffect::Begin(id) => self.begin(id),
             CheckpointEffect::Settle(id) => self.settle(id),
             CheckpointEffect::RemoveBefore(index) => {
@@ -248,6 +253,7 @@ impl Worker {
                 tracing::info!(index = %id.index, term = %id.term, ?source, "saved snapshot: checkpoint durable");
                 self.size_bytes_min = 0;
                 self.failure_reported = false;
+                presence::note_checkpoint(&self.directory, false);
                 Some(CheckpointResponse::Durable(id))
             }
             Err(error) => {
@@ -297,6 +303,7 @@ impl Worker {
             // Other errors may come from damaged blocks of the file, so the next checkpoint gets a new one.
             let _ = std::fs::remove_file(self.unfinished());
         }
+        presence::note_checkpoint(&self.directory, true);
         CheckpointResponse::Failed
     }
 

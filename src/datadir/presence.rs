@@ -1,8 +1,11 @@
-//! The check that the directories of a running member are still at their paths.
+//! The check that the directories and files of a running member are still at their paths.
 //!
 //! Open files keep working after their deletion or a lazy unmount, so nothing else notices before the next log segment.
 //! Runs on background threads, periodically and after each deletion in these directories. Deleted files must never end
 //! the process, whose memory may hold the last copy of the data.
+//!
+//! A checkpoint replaces a lost [`NeededFile`], so the shard is told, and keeps accepting writes. Such a file counts as
+//! deleted only while checkpoints fail.
 
 use std::cmp::Reverse;
 use std::fs::{self, File};
@@ -16,12 +19,17 @@ use std::time::Duration;
 
 use kontiki_client::advice::absence::{Absence, METRIC};
 use kontiki_client::clock::pause;
-use kontiki_engine::base::ShardId;
+use kontiki_engine::base::limits::SEGMENT_SIZE_BYTES;
+use kontiki_engine::base::{Index, ShardId};
+use kontiki_engine::checkpoint::{CheckpointId, Source};
+use kontiki_engine::wal::SegmentSequence;
 use kontiki_runtime::io::background::spawn_background;
+use kontiki_runtime::io::mailbox::Sender;
 use kontiki_runtime::io::meters::gauges;
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
+use rustix::fs::{AtFlags, statat};
+use rustix::io::Errno;
 
-use super::checkpoint::checkpoints_in;
 use super::directory::{DataDirectory, DirectoryError, failed, leads_to};
 use super::identity;
 
@@ -32,6 +40,59 @@ static WATCHED: OnceLock<Presence> = OnceLock::new();
 /// Held during a check, so that an older result never replaces a newer one.
 static CHECKING: Mutex<()> = Mutex::new(());
 static IS_DELETED: AtomicBool = AtomicBool::new(false);
+
+/// A sealed segment or the last checkpoint of a shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NeededFile {
+    Segment(SegmentSequence),
+    Checkpoint { index: Index, size_bytes: u64 },
+}
+
+impl NeededFile {
+    fn is_segment(self) -> bool {
+        matches!(self, NeededFile::Segment(_))
+    }
+}
+
+/// Sends the lost files of a shard to `losses` from now on.
+pub fn subscribe(shard: ShardId, losses: Sender<NeededFile>) {
+    if let Some(shard) = find_shard(|watched| watched.id == shard) {
+        lock(&shard.needs).losses = Some(losses);
+    }
+}
+
+/// Sets the files that a restart of a shard needs. The shard must call this before it removes one. Does not block.
+pub fn watch_files(shard: ShardId, files: Vec<NeededFile>) {
+    if let Some(shard) = find_shard(|watched| watched.id == shard) {
+        let mut needs = lock(&shard.needs);
+        needs.files = files;
+        // A new checkpoint may have the name of a lost one, and be lost again.
+        needs.reported.retain(|file| file.is_segment());
+    }
+}
+
+/// Notes the outcome of a checkpoint in `directory`. Call it before the shard learns that outcome.
+pub(super) fn note_checkpoint(directory: &Path, has_failed: bool) {
+    if let Some(shard) = find_shard(|watched| watched.checkpoints.path == directory)
+        && shard
+            .has_checkpoint_failed
+            .swap(has_failed, Ordering::Relaxed)
+            != has_failed
+    {
+        check();
+    }
+}
+
+/// Returns whether the directory for checkpoints that the member has opened at this path is deleted.
+pub(super) fn is_directory_deleted(directory: &Path) -> bool {
+    let shard = find_shard(|watched| watched.checkpoints.path == directory);
+    let own = shard.and_then(|shard| shard.checkpoints.handle.metadata().ok());
+    own.is_some_and(|own| own.nlink() == 0)
+}
+
+fn find_shard(is_wanted: impl Fn(&&WatchedShard) -> bool) -> Option<&'static WatchedShard> {
+    WATCHED.get()?.shards.iter().find(is_wanted)
+}
 
 /// Returns whether the last check has found deleted files. Does not block.
 #[inline]
@@ -80,10 +141,12 @@ impl Presence {
     ) -> Result<Presence, DirectoryError> {
         let open = |shard| {
             Ok(WatchedShard {
+                id: shard,
                 log: Watched::open(directory.log_path(shard))?,
                 checkpoints: Watched::open(directory.checkpoint_path(shard))?,
                 segment: Mutex::default(),
-                had_checkpoint: AtomicBool::new(false),
+                needs: Mutex::default(),
+                has_checkpoint_failed: AtomicBool::new(false),
             })
         };
         Ok(Presence {
@@ -118,7 +181,7 @@ impl Presence {
                         absence.fact(),
                         absence.remedy()
                     ),
-                    None => tracing::info!("the member's directories are back at their paths"),
+                    None => tracing::info!("the member's data is complete again, and at its paths"),
                 }
                 for (absence, gauge) in &series {
                     gauge.set((found == Some(*absence)).into());
@@ -132,21 +195,23 @@ impl Presence {
     fn watch_segment(&self, path: &Path, file: &File) {
         let is_owner = |shard: &&WatchedShard| path.parent() == Some(&shard.log.path);
         if let Some(shard) = self.shards.iter().find(is_owner) {
-            let segment = file.try_clone().ok().map(Arc::new);
-            let before = std::mem::replace(&mut *lock(&shard.segment), segment);
-            // The checkpoints may be deleted before the next check.
-            if before.is_none() {
-                shard.has_lost_checkpoints();
-            }
+            let size_bytes = file.metadata().map_or(0, |found| found.len());
+            let segment = file
+                .try_clone()
+                .ok()
+                .map(|file| Arc::new((file, size_bytes)));
+            let _closed_without_the_lock = std::mem::replace(&mut *lock(&shard.segment), segment);
         }
     }
 
-    /// Returns a descriptor that is readable after a deletion in one of the directories.
+    /// Returns a descriptor that is readable after a file is deleted, moved or truncated in one of the directories.
     fn deletions(&self) -> io::Result<OwnedFd> {
         let events = inotify::init(CreateFlags::CLOEXEC)?;
         let of_shards = self.shards.iter().flat_map(|it| [&it.log, &it.checkpoints]);
         for one in std::iter::once(&self.data).chain(of_shards) {
-            inotify::add_watch(&events, &one.path, WatchFlags::DELETE)?;
+            // A truncation shows when its file is closed. `MODIFY` would wake the thread for each commit.
+            let flags = WatchFlags::DELETE | WatchFlags::MOVED_FROM | WatchFlags::CLOSE_WRITE;
+            inotify::add_watch(&events, &one.path, flags)?;
         }
         Ok(events)
     }
@@ -168,46 +233,108 @@ fn check_after(deletions: &OwnedFd) {
 }
 
 struct WatchedShard {
+    id: ShardId,
     log: Watched,
     checkpoints: Watched,
-    /// The segment that takes commits, once the log is open. No file call is made under this lock.
-    segment: Mutex<Option<Arc<File>>>,
-    /// Whether there has been a checkpoint since the log was opened. Before that, recovery may set all aside.
-    had_checkpoint: AtomicBool,
+    /// The segment that takes commits, with its size, once the log is open. No file call is made under this lock.
+    segment: Mutex<Option<Arc<(File, u64)>>>,
+    /// No file call is made under this lock, because the shard's core takes it.
+    needs: Mutex<Needs>,
+    /// Whether the last attempt to write a checkpoint has failed.
+    has_checkpoint_failed: AtomicBool,
+}
+
+#[derive(Default)]
+struct Needs {
+    files: Vec<NeededFile>,
+    /// Files whose loss the shard knows of.
+    reported: Vec<NeededFile>,
+    losses: Option<Sender<NeededFile>>,
 }
 
 impl WatchedShard {
     fn absences(&self) -> [Option<(Absence, &Path)>; 2] {
-        let is_open = self.segment().is_some() || self.had_checkpoint.load(Ordering::Relaxed);
+        let lost = self.report_losses();
+        let has_failed = self.has_checkpoint_failed.load(Ordering::Relaxed);
+        let is_final = |in_log| has_failed && lost.iter().any(|file| file.is_segment() == in_log);
         [
-            self.log.absence(|| self.has_lost_segment()),
-            self.checkpoints
-                .absence(|| is_open && self.has_lost_checkpoints()),
+            self.log
+                .absence(|| self.has_lost_segment() || is_final(true)),
+            self.checkpoints.absence(|| is_final(false)),
         ]
     }
 
-    fn segment(&self) -> Option<Arc<File>> {
+    fn segment(&self) -> Option<Arc<(File, u64)>> {
         lock(&self.segment).clone()
     }
 
     fn has_lost_segment(&self) -> bool {
         self.segment().is_some_and(|segment| {
+            let (file, size_bytes) = &*segment;
             // Meanwhile the log may have moved on, and deleted this segment itself.
-            segment.metadata().is_ok_and(|found| found.nlink() == 0)
+            file.metadata()
+                .is_ok_and(|found| found.nlink() == 0 || found.len() < *size_bytes)
                 && self
                     .segment()
                     .is_some_and(|now| Arc::ptr_eq(&now, &segment))
         })
     }
 
-    /// Returns whether the last checkpoint is gone. Notes if there is one.
-    fn has_lost_checkpoints(&self) -> bool {
-        let had_one = self.had_checkpoint.load(Ordering::Relaxed);
-        checkpoints_in(&self.checkpoints.path).is_ok_and(|found| {
-            self.had_checkpoint
-                .fetch_or(!found.is_empty(), Ordering::Relaxed);
-            had_one && found.is_empty()
-        })
+    /// Returns the needed files that are missing or truncated, and sends each to the shard once.
+    fn report_losses(&self) -> Vec<NeededFile> {
+        let mut lost = lock(&self.needs).files.clone();
+        lost.retain(|file| self.has_lost(*file));
+        let (mut needs, mut sent) = (lock(&self.needs), Vec::new());
+        // Meanwhile the shard may have recycled a file.
+        lost.retain(|file| needs.files.contains(file));
+        needs.reported.retain(|file| lost.contains(file));
+        for &file in &lost {
+            if !needs.reported.contains(&file)
+                && needs
+                    .losses
+                    .as_ref()
+                    .is_some_and(|to| to.send(file).is_ok())
+            {
+                needs.reported.push(file);
+                sent.push(file);
+            }
+        }
+        drop(needs);
+        for file in sent {
+            let (directory, [.., name]) = self.place(file);
+            tracing::warn!(
+                "{}: the file was deleted or truncated, and a restart needs it. Keep the member running until it has \
+                 written a checkpoint that replaces the file",
+                directory.path.join(name).display()
+            );
+        }
+        lost
+    }
+
+    fn has_lost(&self, file: NeededFile) -> bool {
+        let (directory, names) = self.place(file);
+        let size_bytes_min = match file {
+            NeededFile::Segment(_) => SEGMENT_SIZE_BYTES,
+            NeededFile::Checkpoint { size_bytes, .. } => size_bytes,
+        };
+        // By the handle, so that the files of a renamed directory are found.
+        names.iter().all(
+            |name| match statat(&directory.handle, name, AtFlags::empty()) {
+                Ok(found) => found.st_size.unsigned_abs() < size_bytes_min,
+                Err(error) => error == Errno::NOENT,
+            },
+        )
+    }
+
+    /// Returns the directory of a file, and its first and last name. A received checkpoint is renamed once.
+    fn place(&self, file: NeededFile) -> (&Watched, [String; 2]) {
+        match file {
+            NeededFile::Segment(sequence) => (&self.log, [(); 2].map(|()| sequence.file_name())),
+            NeededFile::Checkpoint { index, .. } => {
+                let name = |source| CheckpointId::file_name(index, source);
+                (&self.checkpoints, [Source::Member, Source::Log].map(name))
+            }
+        }
     }
 }
 
@@ -246,9 +373,6 @@ impl Watched {
 mod tests {
     use std::process::Command;
 
-    use kontiki_engine::base::Index;
-    use kontiki_engine::checkpoint::{CheckpointId, Source};
-
     use super::*;
 
     /// Runs each script beside the directories `data` and `log`, and compares the worst absence after it.
@@ -269,7 +393,8 @@ mod tests {
         for shard in shards {
             let [active, spare] =
                 ["1.wal", "2.wal"].map(|name| directory.log_path(shard).join(name));
-            presence.watch_segment(&active, &File::create(&active).unwrap());
+            fs::write(&active, "commits").unwrap();
+            presence.watch_segment(&active, &File::open(&active).unwrap());
             fs::write(spare, "").unwrap();
         }
         for (script, expected) in steps {
@@ -310,16 +435,7 @@ mod tests {
             ("rm data/identity", "deleted data"),
             ("touch data/identity", ""),
         ]);
-        let name = CheckpointId::file_name(Index(2), Source::Log);
-        let write = format!("touch data/shard-0/checkpoints/{name}");
-        check(&[
-            (&write, ""),
-            (
-                "rm data/shard-0/checkpoints/*",
-                "deleted data/shard-0/checkpoints",
-            ),
-            (&write, ""),
-        ]);
+        check(&[(": > log/shard-0/wal/1.wal", "deleted log/shard-0/wal")]);
         check(&[(
             "mv data other; rm -r other/shard-1",
             "deleted data/shard-1/checkpoints",

@@ -275,9 +275,12 @@ impl Worker {
             return Ok(false);
         };
         let unfinished = self.settings.directory.join(UNFINISHED);
-        let target = if kept.needs_zeros { &unfinished } else { path };
+        // An operator may have truncated the file.
+        let size_bytes = kept.path.metadata().map_or(0, |found| found.len());
+        let is_ready = !kept.needs_zeros && size_bytes == self.settings.segment_size_bytes;
+        let target = if is_ready { path } else { &unfinished };
         match rename_durably(&kept.path, target) {
-            Ok(()) => Ok(!kept.needs_zeros),
+            Ok(()) => Ok(is_ready),
             // An operator may remove these files.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             Err(error) => Err(explain(
@@ -525,6 +528,25 @@ mod tests {
                 disk.prepare(6, path.join("6.wal")).expect("taken");
                 assert_eq!(first_byte(&ready(&mut answers).await.path), 0);
                 assert_eq!(names(&path), ["1.free", "4.wal", "5.wal", "6.wal", "begun"]);
+            })
+            .expect("a ring");
+        })
+        .join()
+        .expect("the test passes");
+    }
+
+    /// Goal: a truncated segment is filled again before its file is reused.
+    #[test]
+    fn truncated_segment_is_filled() {
+        let root = tempfile::tempdir().expect("a directory");
+        let path = root.path().to_owned();
+        std::thread::spawn(move || {
+            executor::run(async move {
+                std::fs::write(path.join("1.wal"), "").expect("written");
+                let (disk, mut answers) = start(&path);
+                disk.recycle(path.join("1.wal")).expect("taken");
+                disk.prepare(2, path.join("2.wal")).expect("taken");
+                assert!(!ready(&mut answers).await.recycled);
             })
             .expect("a ring");
         })

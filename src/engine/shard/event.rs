@@ -82,7 +82,9 @@ pub enum Event<'a> {
     /// A sealed segment is corrupt: the state could not be restored from
     /// this log.
     LogDamaged,
-    /// The file of the checkpoint at this index is corrupt.
+    /// A sealed segment was deleted or truncated.
+    SegmentLost,
+    /// The file of the checkpoint at this index is corrupt or missing.
     CheckpointDamaged(Index),
     /// The oldest [`CheckpointEffect::Block`] that was not reported is written; durable later.
     CheckpointBlock,

@@ -380,6 +380,7 @@ impl Shard {
                 }
             }
             Event::LogDamaged => self.damage_found(),
+            Event::SegmentLost => self.replace_sealed_segments(),
             Event::CheckpointDamaged(index) => self.checkpoint_damaged(index),
             Event::CheckpointBlock => self.storage.checkpoints.block_written(),
             Event::CheckpointDurable(id) => self.storage.checkpoints.durable(id),

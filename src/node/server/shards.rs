@@ -238,7 +238,6 @@ async fn recover_shard(
         open_active(&writer, &disk, &mut disk_responses, path, sequence).await?;
     }
     let scrubbed = Rc::new(Scrubbed::default());
-    scrubbed.sealed.replace(log.appender.sealed_segments());
     let scrub = scrub::run(
         directory.clone(),
         checkpoints.clone(),
@@ -248,6 +247,12 @@ async fn recover_shard(
         Rc::clone(&line.doorbell),
     );
     spawn_local(Queue::Background, scrub).detach();
+    let losses = scrub::report_losses(
+        settings.shard,
+        Rc::clone(&scrubbed),
+        Rc::clone(&line.doorbell),
+    );
+    spawn_local(Queue::Background, losses).detach();
     // Clients are refused by the role in the root shard.
     let is_learner = if settings.shard == ShardId::ROOT {
         shared.edge.is_learner.clone()

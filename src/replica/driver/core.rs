@@ -197,6 +197,7 @@ impl Turns {
         core.stats.shard.get_or_init(|| core.shard.id());
         core.shard.set_log_room(core.disk.room_bytes());
         (core.apply_budget)(&mut core.shard);
+        core.publish_files();
         let group = Group::new(
             peers,
             core.clock,
@@ -463,10 +464,7 @@ impl Turns {
                     ..
                 } => {
                     self.hand_in(Event::SegmentOpened(opening), now, steps);
-                    self.core
-                        .scrubbed
-                        .sealed
-                        .replace(self.core.shard.log().sealed_segments());
+                    self.core.publish_files();
                 }
                 LogDone::Opened { .. } => {}
             }
@@ -484,7 +482,9 @@ impl Turns {
                 CheckpointResponse::Written => Event::CheckpointBlock,
                 CheckpointResponse::Durable(id) => {
                     self.reserve.used();
-                    Event::CheckpointDurable(id)
+                    self.hand_in(Event::CheckpointDurable(id), now, steps);
+                    self.core.publish_files();
+                    continue;
                 }
                 CheckpointResponse::Failed => {
                     self.reserve.used();
@@ -523,11 +523,8 @@ impl Turns {
 
     /// Hands in the findings of the scrub.
     fn hand_in_damage(&mut self, now: Instant, steps: &mut Steps) {
-        if self.core.scrubbed.take_damage() {
-            self.hand_in(Event::LogDamaged, now, steps);
-        }
-        if let Some(index) = self.core.scrubbed.take_damaged_checkpoint() {
-            self.hand_in(Event::CheckpointDamaged(index), now, steps);
+        while let Some(finding) = self.core.scrubbed.take_finding() {
+            self.hand_in(finding.event(), now, steps);
         }
     }
 

@@ -2,49 +2,76 @@
 //! memory.
 //!
 //! One task on the shard's core. A background thread reads one file at a time past the page cache and checks it. The
-//! scrub logs and reports damage and repairs nothing.
+//! scrub logs and reports damage and repairs nothing. A second task reports the files that [`presence`] has found missing.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use kontiki_datadir::checkpoint::damaged_checkpoint;
+use kontiki_datadir::presence::{self, NeededFile};
 use kontiki_datadir::read::read_segment;
 use kontiki_datadir::unreadable;
-use kontiki_engine::base::Index;
 use kontiki_engine::base::limits::{SCRUB_INTERVAL, SCRUB_SEGMENT_PAUSE};
+use kontiki_engine::base::{Index, ShardId};
+use kontiki_engine::shard::event::Event;
 use kontiki_engine::wal::{Geometry, LogIdentity, SealedDamage, SealedSegment, check_sealed};
 use kontiki_runtime::io::background::run_background;
 use kontiki_runtime::io::executor::sleep;
+use kontiki_runtime::io::mailbox::mailbox;
 
 use super::router::Doorbell;
+
+/// Lost files on their way to the core. The next check sends the others.
+const LOSSES_MAX: usize = 64;
 
 /// Data that the shard's core and the scrub share.
 #[derive(Default)]
 pub struct Scrubbed {
     /// Segments to read, oldest first. Kept current by the core.
     pub sealed: RefCell<Vec<SealedSegment>>,
-    /// Set when a pass has found a damaged segment that the shard does not know of.
-    damaged: Cell<bool>,
-    /// Index of a damaged checkpoint that the shard does not know of.
-    damaged_checkpoint: Cell<Option<Index>>,
+    /// Findings that the shard does not know of. The core takes them in its next turn.
+    findings: RefCell<Vec<Finding>>,
+}
+
+/// A corrupt or missing file. The shard learns of each, because its remedy for earlier damage does not cover later damage.
+pub enum Finding {
+    CorruptSegment,
+    LostSegment,
+    Checkpoint(Index),
+}
+
+impl Finding {
+    pub fn event(self) -> Event<'static> {
+        match self {
+            Finding::CorruptSegment => Event::LogDamaged,
+            Finding::LostSegment => Event::SegmentLost,
+            Finding::Checkpoint(index) => Event::CheckpointDamaged(index),
+        }
+    }
 }
 
 impl Scrubbed {
-    /// Notes that a pass has found damage.
-    fn found_damage(&self) {
-        self.damaged.set(true);
+    fn report(&self, finding: Finding, doorbell: &Doorbell) {
+        self.findings.borrow_mut().push(finding);
+        doorbell.ring();
     }
 
-    /// Returns whether a pass has found damage since the last call. The shard learns of each such pass, because its
-    /// remedy for earlier damage does not cover later damage.
-    pub fn take_damage(&self) -> bool {
-        self.damaged.take()
+    pub fn take_finding(&self) -> Option<Finding> {
+        self.findings.borrow_mut().pop()
     }
+}
 
-    /// Returns the index of a checkpoint that a pass has found damaged since the last call.
-    pub fn take_damaged_checkpoint(&self) -> Option<Index> {
-        self.damaged_checkpoint.take()
+/// Reports lost files for as long as the process lives.
+pub async fn report_losses(shard: ShardId, scrubbed: Rc<Scrubbed>, doorbell: Rc<Doorbell>) {
+    let (sender, mut losses) = mailbox(LOSSES_MAX);
+    presence::subscribe(shard, sender);
+    while let Some(file) = losses.receive().await {
+        let finding = match file {
+            NeededFile::Segment(_) => Finding::LostSegment,
+            NeededFile::Checkpoint { index, .. } => Finding::Checkpoint(index),
+        };
+        scrubbed.report(finding, &doorbell);
     }
 }
 
@@ -78,15 +105,12 @@ pub async fn run(
             }
             sleep(SCRUB_SEGMENT_PAUSE).await;
         }
-        let found = check_checkpoint(checkpoints.clone()).await;
-        if found.is_some() {
-            scrubbed.damaged_checkpoint.set(found);
-            doorbell.ring();
+        if let Some(index) = check_checkpoint(checkpoints.clone()).await {
+            scrubbed.report(Finding::Checkpoint(index), &doorbell);
         }
         tracing::info!(segments = sealed.len(), damaged, "log scrubbed");
         if damaged > 0 {
-            scrubbed.found_damage();
-            doorbell.ring();
+            scrubbed.report(Finding::CorruptSegment, &doorbell);
         }
     }
 }
@@ -127,21 +151,4 @@ pub async fn check(
     };
     tracing::warn!("cannot verify a log segment: {reason}");
     None
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Goal: each pass that finds damage reports it, not only the first one.
-    #[test]
-    fn damage_is_told_again() {
-        let scrubbed = Scrubbed::default();
-        assert!(!scrubbed.take_damage());
-        for _ in 0..2 {
-            scrubbed.found_damage();
-            assert!(scrubbed.take_damage());
-            assert!(!scrubbed.take_damage());
-        }
-    }
 }

@@ -5,6 +5,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use kontiki_datadir::survey::segment_files;
 use kontiki_harness::client::block_on;
 use kontiki_harness::server::Server;
 use kontiki_harness::values::random_value;
@@ -12,6 +13,7 @@ use kontiki_harness::values::random_value;
 use crate::cluster::group::{Group, TIME_MAX, eventually, program, put, wait_for, wait_for_text};
 
 const FIRST: &str = "checkpoints/received-0000000000000002";
+const DELETED: &str = "kontiki_data_missing{reason=\"deleted\"}";
 const ROOT: &str = "--user=root:pw";
 pub(super) const SEGMENT: &str = "shard-0/wal/0000000000000001.wal";
 
@@ -405,6 +407,108 @@ fn running_member_notices_lost_files() {
     for key in ["k", "p/k"] {
         assert_serves(&group, 0, &format!("{key} {ROOT}"), "last");
     }
+}
+
+/// Goal: a single member replaces a deleted segment, and a deleted or emptied checkpoint. It accepts no write while that
+/// fails, and restarts with all keys.
+#[test]
+fn lost_files_are_replaced() {
+    let mut group = Group::prepare_on_disk("replaced", 1, &[]);
+    group.start_missing();
+    let data = group.options[0].data_dir.clone();
+    group.ctl(0, "put first kept").expect("a put");
+    block_on(async {
+        let client = group.client(0).await;
+        for _ in 0..66 {
+            let value = random_value(1 << 20);
+            put(&client, "large", &value).await.expect("a put");
+        }
+    });
+    let obstacle = data.join("shard-0/checkpoints/unfinished.tmp");
+    eventually(|| {
+        let _ = fs::remove_file(&obstacle);
+        fs::create_dir(&obstacle).is_ok()
+    });
+    fs::remove_file(data.join(SEGMENT)).expect("removed");
+    wait_for_text(&group.options[0].log, "cannot write a checkpoint");
+    eventually(|| group.metric(0, DELETED) == 1.0);
+    let said = group.ctl(0, "put k lost").expect_err("no checkpoint");
+    assert!(said.contains("it accepts no writes"), "{said}");
+    fs::remove_dir(obstacle).expect("removed");
+    wait_for(|| group.ctl(0, "put k kept"));
+
+    let has_checkpoint = || {
+        let found = crate::crash::checkpoints::checkpoints(&data);
+        let mut sizes = found.iter().filter_map(|path| path.metadata().ok());
+        sizes.any(|file| file.len() > 0)
+    };
+    fs::remove_file(checkpoint_in(&data)).expect("removed");
+    eventually(has_checkpoint);
+    fs::write(checkpoint_in(&data), "").expect("emptied");
+    eventually(has_checkpoint);
+    group.kill(0);
+    group.start_missing();
+    for key in ["first", "k"] {
+        assert_serves(&group, 0, key, "kept");
+    }
+}
+
+/// Goal: the files that a member renames, replaces and recycles by itself are no loss, also after a restart.
+#[test]
+fn recycling_is_no_loss() {
+    let mut group = Group::prepare("recycling", 1, &[]);
+    group.start_missing();
+    let saved = backup(&group, "kept");
+    group.kill(0);
+    restore_anew(&group, 0, &saved);
+    for _ in 0..2 {
+        group.start_missing();
+        let log = group.options[0].data_dir.join("shard-0/wal");
+        let oldest = segment_files(&log).expect("a log")[0].sequence;
+        block_on(async {
+            let client = group.client(0).await;
+            for _ in 0..66 {
+                let value = random_value(1 << 20);
+                put(&client, "large", &value).await.expect("a put");
+            }
+        });
+        group.checkpoint(0);
+        eventually(|| !log.join(oldest.file_name()).exists());
+        stop(&mut group, 0);
+        assert!(!group.log(0).contains("deleted"), "{}", group.log(0));
+    }
+}
+
+/// Goal: a single member whose current segment is emptied accepts no write, and a backup saves its data.
+#[test]
+fn emptied_current_segment() {
+    let mut group = Group::prepare("emptied", 1, &[]);
+    group.start_missing();
+    group.ctl(0, "put k kept").expect("a put");
+    fs::write(group.options[0].data_dir.join(SEGMENT), "").expect("emptied");
+    eventually(|| group.metric(0, DELETED) == 1.0);
+    let said = group.ctl(0, "put k lost").expect_err("no log");
+    assert!(said.contains("it accepts no writes"), "{said}");
+    let saved = group.snapshot(0);
+    group.kill(0);
+    restore_anew(&group, 0, &saved);
+    group.start_missing();
+    assert_serves(&group, 0, "k", "kept");
+}
+
+/// Goal: a member writes no checkpoint into a directory that has replaced its deleted one.
+#[test]
+fn new_directory_gets_no_checkpoint() {
+    let mut group = Group::prepare("successor", 1, &[]);
+    group.start_missing();
+    group.ctl(0, "put k kept").expect("a put");
+    let data = &group.options[0].data_dir;
+    eventually(|| fs::remove_dir_all(data).is_ok());
+    fs::create_dir_all(data.join("shard-0/checkpoints")).expect("a directory");
+    let _ = group.ctl(0, "defrag --checkpoint");
+    let found = crate::crash::checkpoints::checkpoints(data);
+    assert!(found.is_empty(), "{found:?}");
+    wait_for_text(&group.options[0].log, "cannot write a checkpoint");
 }
 
 /// Goal: a leader whose files are deleted hands over. As the last member, it gets

@@ -1,9 +1,11 @@
-//! Repair of a sealed segment, or of a checkpoint, that a scrub found damaged.
+//! Repair of a sealed segment, or of a checkpoint, that is damaged or missing.
 //!
 //! A segment is never patched: its chain and salt belong to one use. The state is whole in memory, so a checkpoint is
 //! taken and the segments before it are recycled. Until then a restart would find the damage. A lone member refuses
 //! writes with the CORRUPT alarm and clears it after the repair. A member of a group would be rebuilt by the others, so
 //! its clients need not wait.
+//!
+//! A deleted segment raises no alarm. The deletion of all files may follow, and the alarm would then prevent a rescue.
 
 use crate::base::Index;
 use crate::shard::Shard;
@@ -39,6 +41,12 @@ impl Repair {
 impl Shard {
     /// Notes that a sealed segment is corrupt.
     pub(in crate::shard) fn damage_found(&mut self) {
+        self.replace_sealed_segments();
+        self.storage.repair.to_raise = !self.group.has_peers;
+    }
+
+    /// Makes checkpoints due until the log needs none of its present sealed segments.
+    pub(in crate::shard) fn replace_sealed_segments(&mut self) {
         let last = self.storage.log.sealed_segments().last().copied();
         self.storage.repair.damaged_before = last.map(|segment| segment.summary.sequence.next());
         // Segments that a restart has found are released only by a new checkpoint.
@@ -46,7 +54,6 @@ impl Shard {
         let successors = self.storage.log.segments().skip(1);
         let needed = successors.map(|next| next.first_index.max(newer)).max();
         self.storage.repair.checkpoint_index_min = needed.unwrap_or_default();
-        self.storage.repair.to_raise = !self.group.has_peers;
     }
 
     /// The last checkpoint is corrupt. Another one is taken of the state in memory.

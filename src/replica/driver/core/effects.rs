@@ -1,12 +1,33 @@
 //! Performs the effects of a shard. Commits, messages and mail are only queued, and leave at the end of the turn.
 
 use kontiki_datadir::log::LogJob;
+use kontiki_datadir::presence::{self, NeededFile};
 use kontiki_engine::base::Instant;
-use kontiki_engine::shard::event::{Answer, LogEffect, Notice, Refusal};
+use kontiki_engine::shard::event::{Answer, CheckpointEffect, LogEffect, Notice, Refusal};
 use kontiki_runtime::io::fatal::fatal;
 use kontiki_runtime::io::mailbox::SendError;
 
-use super::{LogBytes, Mail, Turns};
+use super::{LogBytes, Mail, ShardCore, Turns};
+
+impl ShardCore {
+    /// Tells the scrub and the check for deleted files which files the shard needs. Must precede the removal of a file.
+    #[cold]
+    pub(super) fn publish_files(&self) {
+        let sealed = self.shard.log().sealed_segments();
+        let segments = sealed
+            .iter()
+            .map(|it| NeededFile::Segment(it.summary.sequence));
+        let checkpoint = self
+            .shard
+            .last_checkpoint()
+            .map(|last| NeededFile::Checkpoint {
+                index: last.id.index,
+                size_bytes: last.size_bytes,
+            });
+        presence::watch_files(self.shard.id(), segments.chain(checkpoint).collect());
+        self.scrubbed.sealed.replace(sealed);
+    }
+}
 
 impl Turns {
     /// Performs the effects of one event.
@@ -59,6 +80,9 @@ impl Turns {
     #[cold]
     fn perform_rare(&mut self) {
         for effect in std::mem::take(&mut self.effects.checkpoint) {
+            if let CheckpointEffect::Settle(_) | CheckpointEffect::RemoveBefore(_) = effect {
+                self.core.publish_files();
+            }
             if let Err(error) = self.core.checkpoints.perform(effect) {
                 fatal(error);
             }
@@ -141,11 +165,7 @@ impl Turns {
         if self.needless.is_empty() {
             return;
         }
-        // First, so that the scrub knows before a file changes.
-        self.core
-            .scrubbed
-            .sealed
-            .replace(self.core.shard.log().sealed_segments());
+        self.core.publish_files();
         while let Some(path) = self.needless.front() {
             if self.core.disk.recycle(path.clone()).is_err() {
                 return;
