@@ -47,6 +47,19 @@ pub fn discard(directory: &Path) -> Result<(), DirectoryError> {
     directory::remove_directory(&directory.join(DIRECTORY))
 }
 
+/// Returns the directories with the files that cuts have set aside in `directory`, the newest first.
+///
+/// # Errors
+/// [`DirectoryError`].
+pub fn of_cuts(directory: &Path) -> Result<Vec<PathBuf>, DirectoryError> {
+    let numbered = |number: u32| directory.join(DIRECTORY).join(number.to_string());
+    let mut count = 0;
+    while exists(&numbered(count + 1))? {
+        count += 1;
+    }
+    Ok((1..=count).rev().map(numbered).collect())
+}
+
 fn make_next(directory: &Path) -> Result<PathBuf, DirectoryError> {
     let all = directory.join(DIRECTORY);
     let mut number = 1;

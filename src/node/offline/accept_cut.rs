@@ -2,7 +2,7 @@
 //!
 //! For a single member, and for a group without a majority. Such a member refuses to start, or waits for ever to be
 //! rebuilt. The command holds the lock of the data directory, so it runs while the member is stopped. It reports every
-//! loss and records it beside the log.
+//! loss and records it beside the log. It refuses a cut that would open protected data.
 
 use std::fmt::Write as _;
 
@@ -58,6 +58,10 @@ impl Member {
     /// A crash in between leaves a member that waits to be rebuilt. The command can then run again.
     fn cut(&mut self, base: Position, loss: Loss) -> Result<String, AcceptCutError> {
         unreadable::confirm(&self.log, &loss.found.found.unreadable)?;
+        // A member with peers gets the users from its leader, which may need this member's vote.
+        if self.known.incarnations.is_empty() {
+            self.check_access_after_cut(loss.first_lost)?;
+        }
         loss.found.note(base, &mut self.known, &mut self.held);
         known::store(&self.log, &self.known)?;
         HeldFile::beside(&self.checkpoints, self.identity.incarnation).store(&self.held)?;

@@ -47,6 +47,11 @@ pub enum OfflineError {
          `kontiki recover` with --salvage or --accept-cut"
     )]
     Damaged,
+    #[error(
+        "without the log from index {first_lost} on, this member may lack `auth enable` or a later change of users, and \
+         serve protected values. Copy the intact data with its users instead: kontiki recover --salvage NEW_DIRECTORY"
+    )]
+    OpenedByCut { first_lost: Index },
     /// The old and the new data have not changed places yet.
     #[error("--force-new-cluster was interrupted: start the member once, which completes it")]
     Unfinished,
@@ -179,8 +184,21 @@ impl Member {
         }
     }
 
-    /// Returns the state with everything that the log has, committed or not as far as this member knows.
+    /// Returns the state with everything that the log has, committed or not as far as this member knows. The state
+    /// leaves its cluster, so no leader will restore the changes of users that a cut has discarded.
     pub(super) fn replay(&self) -> Result<Replayed, OfflineError> {
+        let state = self.replay_intact()?;
+        let last = state.position();
+        if self.shard != ShardId::ROOT || !self.may_end_at_cut(last.term) {
+            return Ok(state);
+        }
+        // Two states may not fit in memory.
+        drop(state);
+        self.check_access_after_cut(last.index.next())?;
+        self.replay_intact()
+    }
+
+    fn replay_intact(&self) -> Result<Replayed, OfflineError> {
         match (&self.known.rebuild, self.examine()?.state) {
             (None, Some(state)) => Ok(state.whole),
             _ => Err(OfflineError::Damaged),

@@ -11,6 +11,7 @@ mod budgets;
 mod certificates;
 mod cold;
 mod crowd;
+mod cuts;
 mod damaged_files;
 mod datasets;
 mod differences;

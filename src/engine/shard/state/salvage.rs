@@ -59,6 +59,8 @@ pub struct Salvage {
     /// Entries that were lost since intact data last showed authentication to be off. `None` if their number is unknown,
     /// or if it is on.
     lost_since_off: Option<u64>,
+    /// Index of the last intact change that may have taken access away.
+    last_restriction: Option<Index>,
     v2: v2::Store,
     migration: Migration,
     revision: i64,
@@ -85,6 +87,7 @@ impl Salvage {
             attached: BTreeSet::new(),
             auth: Some(AuthTable::default()),
             lost_since_off: Some(0),
+            last_restriction: None,
             v2: v2::Store::default(),
             migration: Migration::default(),
             revision: FIRST_MAIN,
@@ -171,10 +174,7 @@ impl Salvage {
     ) -> Result<(), AccessError> {
         for record in records {
             let (index, term) = (record.header.index, record.header.term);
-            let last_term = self
-                .pending
-                .back()
-                .map_or(self.applied.1, |last| last.header.term);
+            let last_term = self.last_term();
             // A torn commit may hold records of an earlier use of the file.
             match record.header.kind {
                 RecordKind::Truncate if index >= self.applied.0 => self.truncate(index),
@@ -220,6 +220,24 @@ impl Salvage {
     #[must_use]
     pub fn term(&self) -> Term {
         self.applied.1
+    }
+
+    /// Returns the term of the last entry that was taken, committed or not.
+    #[must_use]
+    pub fn last_term(&self) -> Term {
+        let last = self.pending.back();
+        last.map_or(self.applied.1, |last| last.header.term)
+    }
+
+    /// Returns whether a cut of the entries from `first` on may give access that the cluster had taken away. That takes
+    /// an intact user, role or change: otherwise no cluster without users could accept a loss.
+    #[must_use]
+    pub fn is_opened_by_cut(mut self, first: Index) -> bool {
+        let drops_restriction = self.last_restriction >= Some(first);
+        match self.take_auth() {
+            SalvagedAuth::Usable(auth) => auth.is_enabled() && drops_restriction,
+            SalvagedAuth::Incomplete(auth) => drops_restriction || auth != AuthTable::default(),
+        }
     }
 
     /// Returns the last intact state of the migration, and the revision that the salvage has reached.
@@ -358,6 +376,22 @@ impl Salvage {
             Change::Enable => self.lost_since_off = None,
             Change::Disable => self.lost_since_off = Some(0),
             _ => {}
+        }
+        match change {
+            // A grant may replace a wider permission.
+            Change::Enable
+            | Change::DeleteUser { .. }
+            | Change::SetPassword { .. }
+            | Change::RevokeRole { .. }
+            | Change::DeleteRole { .. }
+            | Change::Grant { .. }
+            | Change::Revoke { .. } => self.last_restriction = Some(self.applied.0),
+            Change::Disable
+            | Change::AddUser { .. }
+            | Change::GrantRole { .. }
+            | Change::AddRole { .. }
+            | Change::Login { .. }
+            | Change::Revision(_) => {}
         }
         if let Some(auth) = &mut self.auth {
             auth.apply(change);

@@ -12,9 +12,9 @@ use std::path::{Path, PathBuf};
 
 use kontiki_datadir::checkpoint::checkpoints_in;
 use kontiki_datadir::directory::{DataDirectory, DirectoryError};
-use kontiki_datadir::identity;
 use kontiki_datadir::read::{copy_of, read_segment};
 use kontiki_datadir::survey::{read_log, segment_files};
+use kontiki_datadir::{damaged, identity};
 use kontiki_engine::base::limits::CHECKPOINT_BLOCK_BYTES;
 use kontiki_engine::base::{Index, ShardId, Term};
 use kontiki_engine::checkpoint::salvage::{Losses, Salvager};
@@ -133,6 +133,31 @@ impl Salvaged {
 }
 
 impl Member {
+    /// Returns whether a log whose last entry has this term may still end at a cut. Later leaders have higher terms.
+    pub(super) fn may_end_at_cut(&self, last_term: Term) -> bool {
+        self.known.vote_floor > Term(0) && last_term <= self.known.vote_floor
+    }
+
+    /// Fails if the state without the entries from `first_lost` on gives access that a salvage would deny.
+    pub(super) fn check_access_after_cut(&self, first_lost: Index) -> Result<(), OfflineError> {
+        if self.shard != ShardId::ROOT {
+            return Ok(());
+        }
+        let mut salvaged = match self.salvage_best() {
+            Ok(salvaged) => salvaged,
+            Err(SalvageError::Directory(error)) => return Err(error.into()),
+            // No salvage can read these files, so the cut is the only way on.
+            Err(_) => return Ok(()),
+        };
+        if let Some((index, _)) = self.log_damage(salvaged.log_start) {
+            salvaged.state.note_damage(index);
+        }
+        if salvaged.state.is_opened_by_cut(first_lost) {
+            return Err(OfflineError::OpenedByCut { first_lost });
+        }
+        Ok(())
+    }
+
     /// Uses the newest checkpoint. If that is damaged, prefers an older one or none, provided that the log leads from there to it.
     fn salvage_best(&self) -> Result<Salvaged, SalvageError> {
         let found = checkpoints_in(&self.checkpoints)?;
@@ -182,7 +207,12 @@ impl Member {
     /// Applies the log to the result of [`Self::begin_with`], and notes the gaps.
     fn apply_log(&self, mut salvaged: Salvaged) -> Result<Salvaged, SalvageError> {
         if self.has_log {
-            self.salvage_log(&mut salvaged.state)?;
+            self.salvage_log(&self.log, &mut salvaged.state)?;
+            if self.may_end_at_cut(salvaged.state.last_term()) {
+                for set_aside in damaged::of_cuts(&self.log)? {
+                    self.salvage_log(&set_aside, &mut salvaged.state)?;
+                }
+            }
         }
         // An earlier start may have cut the log.
         let committed = self.known.rebuild.as_ref().map(|rebuild| rebuild.through);
@@ -223,10 +253,10 @@ impl Member {
         }
     }
 
-    fn salvage_log(&self, state: &mut Salvage) -> Result<(), SalvageError> {
+    fn salvage_log(&self, directory: &Path, state: &mut Salvage) -> Result<(), SalvageError> {
         let size = self.geometry.segment_size_bytes() as usize;
-        for file in segment_files(&self.log)? {
-            let path = self.log.join(file.sequence.file_name());
+        for file in segment_files(directory)? {
+            let path = directory.join(file.sequence.file_name());
             // Unreadable pages become zeros, which no checksum accepts.
             let bytes = read_segment(&path, |file| copy_of(file, 0, size))?;
             wal::salvage::commits(&bytes, file.sequence, self.geometry, self.log_identity())
