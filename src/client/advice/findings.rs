@@ -126,7 +126,9 @@ impl Facts {
             "etcd_mvcc_db_total_size_in_bytes",
             "kontiki_keyspace_stored_bytes",
         ];
-        let packed = match sizes.map(|name| self.metrics.sum(name).map(|sum| size(sum as i64))) {
+        let [plain, stored] = sizes.map(|name| self.metrics.sum(name).map(|sum| sum as i64));
+        // With authentication, the stored size is coarse.
+        let packed = match [plain, stored.min(plain)].map(|bytes| bytes.map(size)) {
             [Some(plain), Some(stored)] if plain != stored => {
                 format!("; its data of {plain} is packed into {stored}")
             }

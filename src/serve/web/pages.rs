@@ -225,12 +225,15 @@ impl Pages {
     }
 
     async fn metrics(&self) -> Option<String> {
-        let figures = self.figures().await;
+        let mut figures = self.figures().await;
         let (metrics, own) = (
             Arc::clone(&self.edge.config.metrics),
             self.edge.identity.member,
         );
-        SCRAPES.run(move || metrics.page(own, &figures)).await.ok()
+        SCRAPES
+            .run(move || metrics.page(own, &mut figures))
+            .await
+            .ok()
     }
 
     async fn stalls(&self, seconds: usize) -> Page {

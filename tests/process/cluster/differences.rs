@@ -103,6 +103,43 @@ fn salvage(group: &Group) -> String {
     said
 }
 
+/// Goal: with authentication, small edits move no public figure that depends on their packed sizes. Large writes do.
+#[test]
+fn public_sizes_are_coarse() {
+    let mut group = Group::prepare("coarse", 2, &["--bcrypt-cost=4"]);
+    group.start_missing();
+    let leader = block_on(group.leader()).0;
+    for words in ["user add root:pw", "auth enable"] {
+        group.ctl(leader, words).expect(words);
+    }
+    let sizes = || {
+        let page = group.page(leader, "/metrics");
+        [
+            "kontiki_value_logged_bytes_total",
+            "kontiki_keyspace_stored_bytes",
+            "etcd_disk_wal_write_bytes_total",
+            "etcd_network_peer_sent_bytes_total",
+        ]
+        .map(|name| {
+            let line = page.lines().find(|line| line.starts_with(name));
+            line.expect(name).to_owned()
+        })
+    };
+    let write = |key, value: String| {
+        let done = group.ctl(leader, &format!("--user=root:pw put {key} {value}"));
+        done.expect("a put");
+    };
+    let before = sizes();
+    for guess in 0..4 {
+        write(0, document(2_000, guess));
+        assert_eq!(sizes(), before);
+    }
+    (1..=20).for_each(|key| write(key, document(100_000 + key, 0)));
+    for (before, after) in before.iter().zip(sizes()) {
+        assert_ne!(*before, after);
+    }
+}
+
 /// Goal: a lone member does not cut an intact entry that it cannot rebuild. `verify` names it, a salvage lists its key and
 /// keeps the other updates, and the operator can cut the log there.
 #[test]

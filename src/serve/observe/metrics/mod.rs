@@ -3,6 +3,7 @@
 //! A background thread makes the page of the shard's figures, the counters of all cores, and `io::meters`.
 
 mod calls;
+mod coarse;
 mod process;
 mod rare;
 
@@ -22,6 +23,7 @@ use prometheus::proto::MetricType::{self, COUNTER, GAUGE};
 use prometheus::{HistogramOpts, HistogramVec, TextEncoder};
 
 use self::calls::CallSeries;
+use self::coarse::Coarse;
 pub(crate) use self::rare::RARE;
 use super::counters::{Counter, EdgeCounters};
 use super::recording::Recent;
@@ -56,6 +58,7 @@ pub struct Metrics {
     /// Start of the process, since the Unix epoch.
     pub(crate) started: Duration,
     pub(super) recent: Recent,
+    pub(super) coarse: Coarse,
     /// Flags with their values and defaults, without secrets.
     pub flags: Vec<(&'static str, [String; 2])>,
     /// Commit that the program was built from.
@@ -78,6 +81,7 @@ impl Metrics {
             is_extensive,
             started,
             recent: Recent::default(),
+            coarse: Coarse::default(),
             flags: Vec::new(),
             commit: None,
         }
@@ -96,7 +100,8 @@ impl Metrics {
     }
 
     /// Returns the page. Reads files of `/proc`, so it must not run on a core. A shard that is overloaded gives no figures.
-    pub(crate) fn page(&self, own: MemberId, figures: &[(ShardId, Figures)]) -> String {
+    pub(crate) fn page(&self, own: MemberId, figures: &mut [(ShardId, Figures)]) -> String {
+        self.coarse.figures(figures);
         let mut sheet = self.sheet(own, figures);
         sheet.add_all(&[], self.client_rows());
         for (share, name) in Share::ALL {
@@ -157,12 +162,13 @@ impl Metrics {
         if let Some(commit) = self.commit {
             sheet.add_text("kontiki_source_commit", "commit", commit);
         }
-        sheet.encode()
+        self.coarse.page(sheet.encode())
     }
 
     /// Returns the series that [`kontiki_client::advice`] reads. They are a small part of the page.
+    /// `figures` must have passed [`Coarse::figures`].
     pub(crate) fn summary(&self, own: MemberId, figures: &[(ShardId, Figures)]) -> String {
-        self.sheet(own, figures).encode()
+        self.coarse.page(self.sheet(own, figures).encode())
     }
 
     fn sheet(&self, own: MemberId, figures: &[(ShardId, Figures)]) -> Sheet {
