@@ -36,6 +36,8 @@ pub struct Batch {
     pub next: i64,
     /// Revision and term for responses.
     pub header: Header,
+    /// Version of users and roles that are not older than the changes. `None` while a prefix shard's copy lags.
+    pub auth_version: Option<u64>,
     /// Changes of all keys, in their order.
     pub events: Vec<Event>,
     /// Whether the events have the keys before them.
@@ -157,6 +159,7 @@ impl Feed {
         keyspace.note_unfed(self.from);
         let next_pin = keyspace.pin_events(next, self.pin.as_ref());
         (batch.shard, batch.pin) = (shard.id(), self.pin.replace(next_pin));
+        batch.auth_version = shard.has_auth().then(|| shard.auth().version());
         batch.header = Header {
             revision: next - 1,
             term: shard.raft().term(),

@@ -236,6 +236,10 @@ pub struct Changes {
     pub floor: i64,
     /// Pin for the next request. It keeps these changes too, because a large revision is read twice.
     pub pin: Option<Pin>,
+    /// Users and roles that are not older than the events. `None` while a prefix shard's copy lags.
+    pub auth: Option<Arc<AuthTable>>,
+    /// User of the caller.
+    pub user: Option<Principal>,
 }
 
 /// Change of the state, evaluated at the leader's head.

@@ -46,6 +46,12 @@ pub const INTERRUPTED: Status = Status {
 /// lie in several shards gets the events of the selected one, and is not cancelled.
 pub const SHARD_WATCH_ID_FIRST: i64 = 1 << 62;
 
+/// Filter by which a backup asks for the users and roles, and type of the event that has them. etcd ignores the filter.
+///
+/// The event's `version` is that of the table, and its value has the table's rows. Each version is sent once: before any
+/// change that was committed after it, or upon a request for progress.
+pub const USERS: i32 = 10_000;
+
 /// Returns the shard that a watch id selects.
 #[must_use]
 pub fn selected_shard(watch_id: i64, shard_count: usize) -> Option<ShardId> {
@@ -83,6 +89,8 @@ pub struct Wanted {
     pub notifies: bool,
     /// Whether large responses may be split.
     pub fragments: bool,
+    /// Whether the watch has the filter [`USERS`].
+    pub with_users: bool,
 }
 
 impl Wanted {
@@ -163,6 +171,7 @@ pub fn check(request: pb::WatchCreateRequest) -> Result<Wanted, WatchRefusal> {
         with_previous: request.prev_kv,
         notifies: request.progress_notify,
         fragments: request.fragment,
+        with_users: request.filters.contains(&USERS),
     })
 }
 

@@ -1,5 +1,7 @@
 //! Users and roles as the buckets of etcd: `auth`, `authRoles` and `authUsers`.
 
+use std::collections::BTreeMap;
+
 use kontiki_engine::base::limits::AUTH_HASH_BYTES_MAX;
 use kontiki_engine::keyspace::auth::{
     Access, AuthError, AuthTable, Change, Permission, Role, User,
@@ -17,10 +19,47 @@ pub const BUCKETS: [&str; 3] = ["auth", "authRoles", "authUsers"];
 /// Turns a name and its record into changes.
 type Parse = fn(String, &[u8]) -> Option<Vec<Change>>;
 
-/// Returns a number that rises with each change of a table. Enabling authentication keeps the table's revision.
+/// See [`AuthTable::version`].
 #[must_use]
 pub fn version(table: &AuthTable) -> u64 {
-    table.revision().saturating_mul(2) | u64::from(table.is_enabled())
+    table.version()
+}
+
+/// Users and roles outside a snapshot, as the rows of [`BUCKETS`]. The protobuf form is stored in backups.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Rows {
+    #[prost(message, repeated, tag = "1")]
+    pub buckets: Vec<Bucket>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Bucket {
+    #[prost(string, tag = "1")]
+    pub name: String,
+    #[prost(btree_map = "string, bytes", tag = "2")]
+    pub rows: BTreeMap<String, Vec<u8>>,
+}
+
+impl Rows {
+    #[must_use]
+    pub fn of(table: &AuthTable) -> Rows {
+        let mut rows = Rows::default();
+        export(table, &mut rows);
+        rows
+    }
+}
+
+impl Sink for Rows {
+    fn bucket(&mut self, name: &str) {
+        let (name, rows) = (name.to_owned(), BTreeMap::new());
+        self.buckets.push(Bucket { name, rows });
+    }
+
+    fn put(&mut self, key: &[u8], value: &[u8]) {
+        let bucket = self.buckets.last_mut().expect("a bucket comes first");
+        let key = text(key).expect("names are texts");
+        bucket.rows.insert(key, value.to_vec());
+    }
 }
 
 pub(super) fn export(table: &AuthTable, sink: &mut impl Sink) {

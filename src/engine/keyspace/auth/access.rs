@@ -43,6 +43,36 @@ pub enum Need<'a> {
     Path(Access, &'a [u8], Option<View>),
 }
 
+impl AuthTable {
+    /// Decides [`Need::Root`] outside a shard. Every caller passes while authentication is off.
+    pub fn check_root(&self, caller: Option<&Principal>) -> Result<(), AuthError> {
+        if !self.is_enabled {
+            return Ok(());
+        }
+        let user = self.user_of(caller.ok_or(AuthError::UserEmpty)?, Need::Root)?;
+        let is_root = user.is_some_and(|user| user.roles.contains(ROOT));
+        require(is_root, AuthError::Denied)
+    }
+
+    /// Returns the caller's user, if it exists. Fails if the caller's token is too old for the need.
+    fn user_of(&self, caller: &Principal, need: Need<'_>) -> Result<Option<&User>, AuthError> {
+        let user = self.users.get(&*caller.name);
+        let has_password_of = |revision| user.is_some_and(|user| user.since <= revision);
+        match caller.proof {
+            Proof::Certificate => {}
+            Proof::SimpleToken(revision) => {
+                require(has_password_of(revision), AuthError::InvalidToken)?
+            }
+            Proof::SignedToken(revision) => {
+                // A client that manages users goes on with its token, as in etcd. So does a stream of renewals.
+                let is_old = matches!(need, Need::Keys(..)) && revision < self.revision;
+                require(has_password_of(revision) && !is_old, AuthError::OldRevision)?;
+            }
+        }
+        Ok(user)
+    }
+}
+
 /// Permission check of one request, while authentication is on.
 pub struct Checker<'a> {
     table: &'a AuthTable,
@@ -86,20 +116,8 @@ impl<'a> Checker<'a> {
         }
         self.needs += 1;
         let caller = self.caller.ok_or(AuthError::UserEmpty)?;
-        let user = self.table.users.get(&*caller.name);
-        let has_password_of = |revision| user.is_some_and(|user| user.since <= revision);
+        let user = self.table.user_of(caller, need)?;
         let uses_keys = matches!(need, Need::Keys(..) | Need::Lease(..));
-        match caller.proof {
-            Proof::Certificate => {}
-            Proof::SimpleToken(revision) => {
-                require(has_password_of(revision), AuthError::InvalidToken)?
-            }
-            Proof::SignedToken(revision) => {
-                // A client that manages users goes on with its token, as in etcd. So does a stream of renewals.
-                let is_old = matches!(need, Need::Keys(..)) && revision < self.table.revision;
-                require(has_password_of(revision) && !is_old, AuthError::OldRevision)?;
-            }
-        }
         let user = match (user, need) {
             (Some(user), _) => user,
             (None, Need::AnyUser) => return Ok(()),

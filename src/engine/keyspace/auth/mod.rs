@@ -141,6 +141,18 @@ impl AuthTable {
         self.revision
     }
 
+    /// Returns a number that rises with each change. Enabling authentication keeps the revision.
+    #[must_use]
+    pub fn version(&self) -> u64 {
+        self.revision.saturating_mul(2) | u64::from(self.is_enabled)
+    }
+
+    /// Returns the size that counts towards [`AUTH_BYTES_MAX`].
+    #[must_use]
+    pub fn size_bytes(&self) -> usize {
+        self.size_bytes
+    }
+
     #[must_use]
     pub fn users(&self) -> &BTreeMap<String, User> {
         &self.users

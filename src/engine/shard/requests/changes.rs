@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use crate::base::limits::SEARCHES_BYTES_MAX;
 use crate::keyspace::Keyspace;
+use crate::keyspace::auth::Principal;
 use crate::keyspace::compact::Pin;
 use crate::keyspace::events::{EventPage, EventReader, Quiet};
 use crate::keyspace::revision::Revision;
@@ -45,6 +46,7 @@ pub(crate) struct ChangesJob {
     from: Revision,
     pin: Pin,
     turn: Option<Arc<()>>,
+    user: Option<Principal>,
 }
 
 impl Searches {
@@ -78,7 +80,11 @@ impl Searches {
 }
 
 impl ChangesJob {
-    pub(crate) fn new(request: ChangesRequest, keyspace: &Keyspace) -> ChangesJob {
+    pub(crate) fn new(
+        request: ChangesRequest,
+        user: Option<Principal>,
+        keyspace: &Keyspace,
+    ) -> ChangesJob {
         let from = Revision {
             main: request.from,
             sub: request.from_sub,
@@ -92,6 +98,7 @@ impl ChangesJob {
             from,
             pin,
             turn: None,
+            user,
         }
     }
 
@@ -120,6 +127,8 @@ impl ChangesJob {
             next_sub: page.next.sub,
             floor: self.reader.events_floor(keyspace),
             pin: Some(self.pin.clone()),
+            auth: None,
+            user: self.user.take(),
         })
     }
 }

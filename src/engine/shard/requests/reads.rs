@@ -330,7 +330,7 @@ impl Shard {
             }
             ReadRequest::Txn(txn) => Ok(self.start_txn(txn)),
             ReadRequest::Changes(changes) => {
-                let job = ChangesJob::new(changes, &self.state.keyspace);
+                let job = ChangesJob::new(changes, caller.user().cloned(), &self.state.keyspace);
                 Ok(Job::Changes(Box::new(job)))
             }
             ReadRequest::Leases => Ok(Job::Leases(LeaseList::new(caller))),
@@ -417,7 +417,8 @@ impl Shard {
                     &self.state.keyspace,
                     &mut slice,
                 )
-                .map(|changes| {
+                .map(|mut changes| {
+                    changes.auth = self.current_auth();
                     let revision = self.state.keyspace.committed_revision();
                     (revision, Ok(Response::Changes(Box::new(changes))))
                 }),

@@ -80,6 +80,13 @@ impl Shard {
             .map_or(self.state.cluster.auth(), Arc::as_ref)
     }
 
+    /// Returns the users and roles that judge reads, unless they may be older than the committed keys.
+    pub(in crate::shard) fn current_auth(&self) -> Option<Arc<AuthTable>> {
+        let own = || self.state.cluster.shared_auth().1;
+        self.has_auth()
+            .then(|| self.copied_auth().map_or_else(own, Arc::clone))
+    }
+
     /// Returns the users and roles that judge writes.
     pub(in crate::shard) fn auth_at_head(&self) -> &AuthTable {
         self.copied_auth()

@@ -6,9 +6,9 @@ use std::rc::Rc;
 use bytes::Bytes;
 use kontiki_engine::base::ShardId;
 use kontiki_engine::base::limits::CHANGES_BYTES_MAX;
-use kontiki_engine::keyspace::auth::AuthError;
+use kontiki_engine::keyspace::auth::{AuthError, AuthTable};
 use kontiki_engine::keyspace::events::Event;
-use kontiki_engine::shard::event::Header;
+use kontiki_engine::shard::event::{Changes, Header};
 use kontiki_engine::shard::feed::{Batch, KeyPosition};
 use kontiki_engine::shard::watch::{State, WatchCursor};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
@@ -19,6 +19,7 @@ use super::index::Index;
 use super::memory::{Memory, fits_share};
 use super::numbers::ByNumber;
 use super::stream::Stream;
+use super::users::SentUsers;
 use crate::calls::edge::Edge;
 use crate::limits::{
     CHANGES_BYTES_MIN, WATCH_BYTES, WATCH_STREAM_BYTES_MAX, WATCH_STREAM_FRAMES_MAX,
@@ -88,6 +89,8 @@ pub(super) struct Watch {
     pub(super) was_live: bool,
     /// Set if the client has cancelled it before it knew that the watch exists, or in the middle of a large response.
     pub(super) is_cancelled: bool,
+    /// Set if the client has asked for the users and roles.
+    pub(super) users: Option<Box<SentUsers>>,
 }
 
 impl Watch {
@@ -347,7 +350,7 @@ impl Hub {
         &mut self,
         edge: &Edge,
         number: u32,
-        events: &[Event],
+        changes: &Changes,
         reserved_bytes: usize,
     ) -> bool {
         let Some(watch) = self.watches.get_mut(&number) else {
@@ -357,11 +360,13 @@ impl Hub {
         let Some(stream) = stream.filter(|stream| !stream.is_aborted) else {
             return false;
         };
+        let users = watch.unsent_users(changes);
         let cursor = &mut watch.cursor;
         if cursor.is_measuring() {
             return true;
         }
-        let size = events.iter().map(Event::size_bytes).sum();
+        let sizes = changes.events.iter().map(Event::size_bytes);
+        let size = sizes.chain(users.map(AuthTable::size_bytes)).sum();
         let is_large = size > reserved_bytes;
         let is_in_use = stream.unread.open_bytes().is_some() && !cursor.is_sending();
         if is_in_use || is_large && stream.holds_back(edge, cursor) {

@@ -21,6 +21,7 @@ mod round;
 mod serve;
 mod stream;
 mod unread;
+mod users;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -55,6 +56,7 @@ use self::progress::{LiveWatches, Progress};
 pub use self::serve::serve_watches;
 use self::stream::{Encoded, Stream};
 use self::unread::Unread;
+use self::users::SentUsers;
 use super::edge::Edge;
 use crate::budget::stall::StallClock;
 use crate::budget::{Budget, Share};
@@ -424,6 +426,7 @@ impl Watches {
             has_events: false,
             was_live: false,
             is_cancelled: false,
+            users: None,
         };
         // Before the question for the current revision: from then on no change is missed.
         self.count_demand(&watch, 1);
@@ -504,9 +507,17 @@ impl Watches {
         // Only the reads for progress carry the number of a stream.
         if let Some(stream) = hub.streams.get_mut(&question) {
             stream.progress.count_response();
+            if let Ok(Response::Changes(changes)) = &answer.result {
+                self.send_idle_users(edge, hub, question, changes);
+            }
             return hub.advance_progress(edge, question);
         }
+        let watch = hub.watches.get(&question);
+        let needs_users = watch.is_some_and(|watch| watch.users.is_some());
         let changes = match answer.result {
+            Ok(Response::Changes(changes)) if needs_users && changes.auth.is_none() => {
+                return hub.refused.push(question);
+            }
             Ok(Response::Changes(changes)) => changes,
             Err(Refusal::Auth(error)) => {
                 hub.deny(question, error);
@@ -528,7 +539,9 @@ impl Watches {
         if is_new {
             self.begin(edge, hub, question, &changes, answer.header.revision);
         } else if let Some(stream) = hub.watches.get(&question).map(|watch| watch.stream) {
-            if hub.admits(edge, question, &changes.events, reserved_bytes) {
+            if hub.admits(edge, question, &changes, reserved_bytes)
+                && self.send_users(edge, hub, question, &changes)
+            {
                 self.take_changes(edge, hub, question, &changes, answer.header.revision);
             }
             // Two for each response, so that all watches of a stream with room soon queue for the core.
@@ -578,6 +591,7 @@ impl Watches {
         // The response may tell a newer revision than the answer.
         let header = hub.sources[watch.shard.place()].header;
         let begun = watch.cursor.begin(header.revision, changes.floor);
+        watch.users = watch.wanted.with_users.then(|| SentUsers::new(changes));
         let (stream, watch_id, is_cancelled) = (watch.stream, watch.id, watch.is_cancelled);
         let refusal = hub.refusals.get(&number).copied();
         let response = pb::WatchResponse {

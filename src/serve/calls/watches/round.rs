@@ -235,6 +235,7 @@ impl Watches {
         let lacks_previous = watch.wanted.with_previous && !batch.has_previous;
         let source = &hub.sources[watch.shard.place()];
         if lacks_previous
+            || watch.lacks_users(batch.auth_version)
             || stream.is_full(edge)
             || !has_room(encoded.choose(&watch.wanted, places))
         {
