@@ -1,8 +1,8 @@
 //! `kontiki restore` and `kontiki ctl snapshot restore`: the flags of `etcdutl snapshot restore`, and their checks.
 
 use std::ffi::OsString;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use kontiki_engine::base::ShardId;
 use kontiki_node::config::{self, ConfigError, Given, Place, Url};
@@ -64,23 +64,31 @@ pub(crate) fn restore(command: &RestoreCommand) -> Result<String, RestoreError> 
     progress::show_io("restoring", || server::restore(command))
 }
 
-/// Returns the complete backup with the last name in a directory that is not itself a backup. Prefers confirmed ones.
+/// Returns the complete backup with the most writes, in a directory that is not itself a backup.
+///
+/// Only the history of the last backup counts. Among equals, prefers a confirmed backup, and then the later one.
 fn newest_inside(directory: &Path) -> Option<PathBuf> {
     let has_manifest = |path: &Path| path.join("manifest.json").exists();
     if has_manifest(directory) {
         return None;
     }
-    let paths = directory
-        .read_dir()
-        .ok()?
-        .flatten()
-        .map(|entry| entry.path());
-    paths
-        .filter(|path| has_manifest(path) && path.extension() != Some("part".as_ref()))
-        .max_by_key(|path| {
-            let name = path.file_name().unwrap_or_default().to_string_lossy();
-            (!name.starts_with("unconfirmed"), path.clone())
-        })
+    let entries = directory.read_dir().ok()?.flatten();
+    let mut paths = Vec::from_iter(entries.map(|entry| entry.path()));
+    paths.retain(|path| has_manifest(path) && path.extension() != Some("part".as_ref()));
+    paths.sort_by_key(|path| {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        (!name.starts_with("unconfirmed"), path.clone())
+    });
+    let history = |path: &Path| fs::read(path.join("history-id")).ok();
+    let Some(last_history) = history(paths.last()?) else {
+        return paths.pop();
+    };
+    paths.retain(|path| history(path).as_ref() == Some(&last_history));
+    paths.into_iter().max_by_key(|path| {
+        let label = fs::read(path.join("revisions")).unwrap_or_default();
+        let revisions: Vec<i64> = serde_json::from_slice(&label).unwrap_or_default();
+        revisions.into_iter().map(i128::from).sum::<i128>()
+    })
 }
 
 impl Arguments {

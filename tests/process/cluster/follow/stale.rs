@@ -184,7 +184,8 @@ fn the_script_replaces_no_higher_snapshot() {
     }
 }
 
-/// Goal: the backup of an old directory removes no backup with a later put, a later user or a later v2 key.
+/// Goal: the backup of an old directory removes no backup with a later put, a later user or a later v2 key. A
+/// restore of the series suggests that backup.
 #[test]
 fn stopped_members_replace_no_higher_backup() {
     let mut source = single("stopped", &["--enable-v2"]);
@@ -200,9 +201,13 @@ fn stopped_members_replace_no_higher_backup() {
         let backup = format!("backup --keep=1 {}", series.display());
         ctl(&source, &[&backup]);
         let (good, other) = (files(&series, "").remove(0), source.home().join("other"));
+        let stale = format!("{backup} --data-dir={}", other.display());
+        ctl(&source, &[&stale]);
+        let advice = source.run(&format!("restore {}", series.display()));
+        let advice = advice.expect_err("a series");
+        assert!(advice.contains(&*good.to_string_lossy()), "{advice}");
         // Earlier releases write no such label.
         drop(fs::remove_file(good.join("revisions")));
-        let stale = format!("{backup} --data-dir={}", other.display());
         ctl(&source, &[&stale, &stale]);
         assert!(good.exists() && files(&series, "").len() == 2, "{round}");
         ctl(&source, &[&backup]);
