@@ -3,6 +3,7 @@
 mod histories;
 mod proofs;
 mod stale;
+mod users;
 mod v2;
 
 use std::fs::{self, File};

@@ -324,7 +324,12 @@ fn two_shards_of_b7585e21() {
     assert_eq!([0, 1, 2].map(|member| v2_nodes(&group, member)), [37; 3]);
     check(&restore(archive, "backup", &flags), 714);
 
-    group.run("restore archive --verify").expect("no fault");
+    // That version has not checked the users, so the newest point needs a flag.
+    let listing = group.run("restore archive --verify").expect_err("a fault");
+    assert!(
+        listing.contains("has 1 faults") && listing.contains("--accept-earlier-users"),
+        "{listing}"
+    );
     // That version has stored the v2 tree only in snapshots.
     let refusal = group.run("restore archive --save=late --to-time=2026-12-28T20:34:24Z");
     let refusal = refusal.expect_err("an old v2 tree");
@@ -334,7 +339,6 @@ fn two_shards_of_b7585e21() {
         advice.split(' ').next().expect("revisions")
     );
     for (name, point, keys) in [("newest", "", 1_350), ("earlier", &earlier, 1_032)] {
-        // That version has not checked the users.
         let point = format!("{point} --accept-earlier-users");
         check(&restore_point(&group, name, &point, &flags), keys);
     }

@@ -38,9 +38,8 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         ..Revision::default()
     };
     let segment = Segment {
-        previous: None,
         revisions: vec![revision],
-        users_checked_ms: 0,
+        ..Segment::default()
     };
     vec![
         prost::Message::encode_to_vec(&segment),

@@ -79,6 +79,7 @@ pub struct Client {
     send: SendRequest<Bytes>,
     address: SocketAddr,
     scheme: &'static str,
+    token: Option<HeaderValue>,
 }
 
 /// Runs a future and the local tasks that it spawns on this thread.
@@ -126,7 +127,15 @@ impl Client {
             send,
             address,
             scheme,
+            token: None,
         })
+    }
+
+    /// Returns a client that sends this token with each call.
+    #[must_use]
+    pub fn with_token(self, token: &str) -> Client {
+        let token = Some(token.try_into().expect("a token is ASCII"));
+        Client { token, ..self }
     }
 
     /// Calls `path` with one message, and decodes the one message of the response.
@@ -174,6 +183,9 @@ impl Client {
             HeaderValue::from_static("application/grpc"),
         );
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
+        if let Some(token) = &self.token {
+            headers.insert("token", token.clone());
+        }
         request
     }
 

@@ -5,10 +5,15 @@
 use std::collections::BTreeSet;
 use std::sync::PoisonError;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use kontiki_engine::keyspace::auth::AuthTable;
+use kontiki_etcd::backup::auth::{self, Rows};
+use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
-use super::{Archive, Catalog, Manifest, Name, Result};
+use super::state::Buckets;
+use super::{Archive, ArchiveError, Catalog, Manifest, Name, Result};
+use crate::changes::stream::StreamUsers;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Index {
@@ -16,6 +21,19 @@ pub(crate) struct Index {
     pub(crate) snapshots: BTreeSet<(i64, i64)>,
     /// Oldest first. At most one between two snapshots.
     user_changes: Vec<UserChange>,
+    /// An older Kontiki drops this field when it changes the index.
+    newest_users: Option<NewestUsers>,
+}
+
+/// Last users and roles that a stream has sent after a change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct NewestUsers {
+    timeline: i64,
+    pub(super) users: Users,
+    /// Shard of the stream, and the revision that it had at the source.
+    pub(super) sent_at: (u32, i64),
+    /// Encoded [`Rows`], in Base64.
+    rows: String,
 }
 
 /// Version of the users and roles. It rises with each change: enabling authentication alone keeps the revision.
@@ -26,11 +44,16 @@ pub(crate) struct Users {
 }
 
 /// Period in which the source's users or roles have changed. Segments do not have such changes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct UserChange {
     pub(crate) timeline: i64,
     pub(crate) after_ms: i64,
     pub(crate) seen_ms: i64,
+    /// Version at the end of the period. `None` if it is unknown.
+    pub(crate) users: Option<Users>,
+    /// Whether the source has rejected the follower's credentials, and has run on without a backup.
+    #[serde(default)]
+    pub(crate) is_lockout: bool,
 }
 
 impl Index {
@@ -48,7 +71,7 @@ impl Index {
         }
         Index {
             snapshots,
-            user_changes: Vec::new(),
+            ..Index::default()
         }
     }
 
@@ -58,7 +81,7 @@ impl Index {
             Some(last)
                 if last.timeline == change.timeline && (last.timeline, last.seen_ms) > newest =>
             {
-                last.seen_ms = last.seen_ms.max(change.seen_ms);
+                *last = last.until(change);
             }
             _ => self.user_changes.push(change),
         }
@@ -74,10 +97,22 @@ impl Index {
             change.timeline == timeline && change.seen_ms > manifest.begun_ms()
         };
         let changes = self.user_changes.iter().copied().filter(is_later);
-        changes.reduce(|first, next| UserChange {
-            seen_ms: first.seen_ms.max(next.seen_ms),
-            ..first
-        })
+        changes.reduce(UserChange::until)
+    }
+
+    pub(crate) fn set_newest_users(&mut self, timeline: i64, sent: &StreamUsers) {
+        self.newest_users = Some(NewestUsers {
+            timeline,
+            users: Users::from_version(sent.version),
+            sent_at: sent.sent_at,
+            rows: BASE64_STANDARD.encode(&sent.rows),
+        });
+    }
+
+    /// Returns the users of a timeline that are newer than those of a snapshot.
+    pub(super) fn users_after(&self, timeline: i64, manifest: &Manifest) -> Option<&NewestUsers> {
+        let newest = self.newest_users.as_ref();
+        newest.filter(|newest| newest.timeline == timeline && Some(newest.users) > manifest.users)
     }
 
     /// Drops what is older than the snapshot `begin`, except the snapshots that retention keeps.
@@ -96,7 +131,41 @@ impl Index {
     }
 }
 
+impl UserChange {
+    /// Returns the period from this change to a later one.
+    fn until(self, later: UserChange) -> UserChange {
+        UserChange {
+            after_ms: self.after_ms,
+            seen_ms: self.seen_ms.max(later.seen_ms),
+            ..later
+        }
+    }
+}
+
+impl NewestUsers {
+    pub(super) fn buckets(&self) -> Result<Buckets> {
+        let bytes = BASE64_STANDARD.decode(&self.rows).ok();
+        let rows = bytes.and_then(|bytes| Rows::decode(&bytes[..]).ok());
+        let bucket = |name: &'static str| {
+            let mut buckets = rows.as_ref()?.buckets.iter();
+            let rows = buckets.find(|bucket| bucket.name == name)?.rows.clone();
+            let rows = rows.into_iter().map(|(key, row)| (key.into(), row.into()));
+            Some((name, rows.collect()))
+        };
+        let buckets = Option::from_iter(auth::BUCKETS.map(bucket));
+        buckets.ok_or(ArchiveError::Damaged(Name::Index))
+    }
+}
+
 impl Users {
+    /// Inverse of [`AuthTable::version`].
+    pub(crate) fn from_version(version: u64) -> Users {
+        Users {
+            revision: version / 2,
+            is_enabled: version % 2 == 1,
+        }
+    }
+
     pub(crate) fn of(table: &AuthTable) -> Users {
         Users {
             revision: table.revision(),

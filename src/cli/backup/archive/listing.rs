@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::replay::Replay;
+use super::users::Base;
 use super::verify::verify;
 use super::{Archive, ArchiveError, Catalog, Manifest, Result, TreeMark, TreeStep, with_retries};
 use crate::changes::{numbers_text, time_text};
@@ -35,6 +37,8 @@ pub(crate) struct Timeline {
     snapshots: Vec<ListedSnapshot>,
     /// Ranges of each shard, oldest first.
     pub(crate) shards: Vec<Vec<ListedRange>>,
+    /// Stored revisions or changes of users that the newest point lacks.
+    note: Option<String>,
     faults: Vec<String>,
 }
 
@@ -74,6 +78,9 @@ impl Listing {
                     let ((first, last), (begin, end)) = (range.revisions, &range.times);
                     say!("  shard {shard}: revisions {first} to {last}, times {begin} to {end}");
                 }
+            }
+            if let Some(note) = &timeline.note {
+                say!("  note: {note}");
             }
             for fault in &timeline.faults {
                 say!("  fault: {fault}");
@@ -135,9 +142,27 @@ fn describe(archive: &Archive, mut catalog: Catalog, verifies: bool) -> Result<L
                 revisions: manifest.positions().map(|shard| shard.revision).collect(),
             });
         }
+        let replay = Replay {
+            archive,
+            catalog: &catalog,
+            timeline,
+        };
+        let base = snapshots.last().map(|(taken_ms, manifest)| Base {
+            replay: &replay,
+            taken_ms: *taken_ms,
+            manifest,
+        });
+        let newest = base.map_or(Ok(None), |base| base.newest())?;
         for shard in shards.iter().map(|(position, _)| position.shard) {
             faults.extend(catalog.head_fault(timeline, shard));
-            let ranges = ranges(&catalog, timeline, shard, &snapshots, &mut faults);
+            let mut ranges = ranges(&catalog, timeline, shard, &snapshots, &mut faults);
+            if let Some((newest, last)) = newest.as_ref().zip(ranges.last_mut())
+                && let Some((end, until_ms)) =
+                    newest.ends.get(shard as usize).zip(newest.until_ms())
+            {
+                last.revisions.1 = end.revision;
+                last.times_ms.1 = last.times_ms.1.min(until_ms).max(last.times_ms.0);
+            }
             let ranges = ranges.iter().map(|range| ListedRange {
                 revisions: range.revisions,
                 times: (time_text(range.times_ms.0), time_text(range.times_ms.1)),
@@ -153,11 +178,10 @@ fn describe(archive: &Archive, mut catalog: Catalog, verifies: bool) -> Result<L
             let trees = std::iter::once(first).chain(later);
             faults.extend(trees.filter_map(|tree| catalog.tree_until_ms(timeline, tree).err()));
         }
-        if let Some((_, newest)) = snapshots.last()
-            && timelines.last() == Some(&timeline)
-        {
-            let change = catalog.index.user_change_after(timeline, newest);
-            faults.extend(change.map(ArchiveError::OlderUsers));
+        if let Some(newest) = newest {
+            let is_last = timelines.last() == Some(&timeline);
+            faults.extend(newest.check(timeline).err().filter(|_| is_last));
+            listed.note = newest.note();
         }
         listed.faults = faults.iter().map(ToString::to_string).collect();
         listing.timelines.push(listed);

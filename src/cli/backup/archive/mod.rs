@@ -4,8 +4,8 @@
 //! index are ever changed. A snapshot counts once its manifest exists. So a writer may be killed at any time.
 //!
 //! ```text
-//! restore, listing, verify -> replay, state, users -> catalog -> index, name, segment, trees    what the objects are
-//! retention, check                                            -> store -> bucket                where they are
+//! restore, listing, verify -> newest, replay, state, users -> catalog -> index, name, segment, trees    what the objects are
+//! retention, check                                                    -> store -> bucket                where they are
 //! ```
 
 mod bucket;
@@ -14,6 +14,7 @@ mod check;
 mod index;
 pub(crate) mod listing;
 mod name;
+mod newest;
 mod replay;
 mod restore;
 mod retention;
@@ -44,14 +45,14 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::bucket::{BucketError, BucketFlags, default_profile, locate};
 pub(crate) use self::catalog::{Catalog, Tail};
 pub(crate) use self::check::Check;
-use self::index::Index;
-pub(crate) use self::index::{UserChange, Users};
+pub(crate) use self::index::{Index, UserChange, Users};
 pub(crate) use self::name::{Name, Span, TreeStep};
 pub(crate) use self::restore::PointFlags;
 use self::segment::Segment;
 pub(crate) use self::store::RENEWAL_INTERVAL;
 use self::store::Store;
 pub(crate) use self::trees::{TREE_BYTES_MAX, Tree, TreeMark};
+use self::users::Doubt;
 use crate::changes::snapshot::V2_INDEX_FIRST;
 use crate::changes::{Position, Revision, numbers_text, time_text};
 
@@ -89,11 +90,15 @@ pub(crate) enum ArchiveError {
     #[error("the snapshot of {} cannot be used, and may have had other users", time_text(*.0))]
     Unusable(i64),
     #[error(
-        "users or roles have changed between {} and {}, and no usable snapshot has that change",
-        time_text(.0.after_ms),
-        time_text(.0.seen_ms)
+        "the users of the newest point are unknown: {doubt}. Pass {last_known}--accept-earlier-users for all stored \
+         writes with the earlier users{}",
+        if *has_auth { "" } else { ", with authentication off" }
     )]
-    OlderUsers(UserChange),
+    UnknownUsers {
+        doubt: Doubt,
+        last_known: String,
+        has_auth: bool,
+    },
 }
 
 impl ArchiveError {
@@ -149,6 +154,7 @@ impl Archive {
         position: &Position,
         revisions: Vec<Revision>,
         users_checked_ms: i64,
+        users_version: u64,
     ) -> Option<(Name, Vec<u8>)> {
         let (first, last) = revisions.first().zip(revisions.last())?;
         let span = Span {
@@ -165,6 +171,7 @@ impl Archive {
             previous: position.recent.back().copied(),
             revisions,
             users_checked_ms,
+            users_version,
         };
         Some((name, segment.seal(&name.to_string())))
     }

@@ -14,6 +14,7 @@ use kontiki_etcd::backup::v2;
 use kontiki_node::server::{self, RestoreCommand, RestoreError, SavedShard};
 
 use super::listing::{self, intact_snapshots, ranges};
+use super::newest::Newest;
 use super::replay::{Goal, Replay};
 use super::staging::Staging;
 use super::state::{Buckets, State};
@@ -27,8 +28,8 @@ use crate::changes::{Position, numbers_text, time_text};
 use crate::terminal::output::{WriteOut, print_error, say};
 use crate::terminal::progress;
 
-/// Uncertainty of a point in time above which a restore fails.
-const UNCERTAINTY_MS_MAX: i64 = 2_000;
+/// Period of writes that a point may lack. Above it, a restore fails.
+pub(super) const UNCERTAINTY_MS_MAX: i64 = 2_000;
 /// Lag of the v2 tree behind the keys that no pause between two trees explains, with the usual intervals.
 const TREE_LAG_MS_MAX: i64 = 60_000;
 const HEADING: &str = "Archive of `kontiki backup --follow`";
@@ -306,18 +307,40 @@ impl PointFlags {
         files: &[PacedFile],
         directory: &Path,
     ) -> Result<(), PointError> {
-        let (tree, stale_since_ms) = self.tree(base, &files[0]).map_err(PointError::Replay)?;
-        let mut saved = self.save_shards(base, files, vec![tree.clone()], directory)?;
+        let newest = self.newest(base)?;
+        let known = newest.as_ref().filter(|_| !self.accept_earlier_users);
+        let until_ms = known.and_then(Newest::until_ms);
+        let until_ms = until_ms.unwrap_or_else(|| self.until_ms(base.replay));
+        let tree = self.tree(base, &files[0], until_ms);
+        let (tree, stale_since_ms) = tree.map_err(PointError::Replay)?;
+        let goal = |shard: u32| match known {
+            Some(known) => Goal::Revision(known.ends[shard as usize].revision),
+            None => self.goal(shard),
+        };
+        let save = |users: Buckets| {
+            let mut replaced = vec![users; files.len()];
+            replaced[0].extend(tree.clone());
+            save_shards(base, files, goal, replaced, directory)
+        };
+        let users = newest
+            .as_ref()
+            .map_or(Ok(Buckets::new()), Newest::buckets)?;
+        let mut users_time = match users.is_empty() {
+            true => time_text(base.taken_ms),
+            false => "their last stored change".to_owned(),
+        };
+        let mut saved = save(users)?;
         self.check_point(base, &saved.ends, stale_since_ms)?;
-        let mut users_ms = base.taken_ms;
-        if let Some(doubt) = base.doubt(&self.times(base.replay, &saved))? {
+        if let Some(note) = known.and_then(Newest::note) {
+            warn(&note);
+        }
+        if newest.is_none()
+            && let Some(doubt) = base.doubt(&self.times(base.replay, &saved))?
+        {
             let has_auth = has_auth(&files[0])?;
             // Later users may have permissions that nobody had at this point, unless all keys were open before.
             if !has_auth && let Some((taken_ms, users)) = base.next_with_auth(directory)? {
-                let mut users = vec![users; files.len()];
-                users[0].extend(tree);
-                saved = self.save_shards(base, files, users, directory)?;
-                users_ms = taken_ms;
+                (saved, users_time) = (save(users)?, time_text(taken_ms));
             } else if !self.accept_earlier_users {
                 return Err(PointError::UnknownUsers {
                     doubt,
@@ -329,12 +352,29 @@ impl PointFlags {
         let (shards, history) = (saved.shards, base.manifest.history());
         server::Manifest { shards, history }.store(directory)?;
         say!(
-            "the point is revision {} of timeline {}; users and roles are those of {}",
+            "the point is revision {} of timeline {}; users and roles are those of {users_time}",
             revisions_text(&saved.ends),
             base.replay.timeline,
-            time_text(users_ms)
         );
         Ok(())
+    }
+
+    /// Returns the newest point with known users, if the flags name no other point.
+    fn newest<'a>(&self, base: &Base<'a>) -> Result<Option<Newest<'a>>, ArchiveError> {
+        if self.to_time.is_some() {
+            return Ok(None);
+        }
+        let Some(newest) = base.newest()? else {
+            return Ok(None);
+        };
+        let is_named = self.to_revision == newest.revisions();
+        if !is_named && !self.to_revision.is_empty() {
+            return Ok(None);
+        }
+        if !self.accept_earlier_users && (!is_named || newest.is_locked_out()) {
+            newest.check(base.replay.timeline)?;
+        }
+        Ok(Some(newest))
     }
 
     /// Returns the bucket of the point's v2 tree, unless the snapshot of the `root` shard has that tree. Also
@@ -343,8 +383,9 @@ impl PointFlags {
         &self,
         base: &Base<'_>,
         root: &PacedFile,
+        until_ms: i64,
     ) -> Result<(Buckets, Option<i64>), ArchiveError> {
-        let (replay, until_ms) = (base.replay, self.until_ms(base.replay));
+        let replay = base.replay;
         let saved = TreeMark {
             index: v2_index(&open_snapshot(root)?).map_err(ImportError::from)?,
             current_ms: base.taken_ms,
@@ -456,50 +497,49 @@ impl PointFlags {
             checked_ms: saved.users_checked_ms,
         }
     }
+}
 
-    /// Replays and writes each shard, with the buckets that `replaced` has for it.
-    fn save_shards(
-        &self,
-        base: &Base<'_>,
-        files: &[PacedFile],
-        replaced: Vec<Buckets>,
-        directory: &Path,
-    ) -> Result<Saved, PointError> {
-        let (replay, mut replaced, mut saved) =
-            (base.replay, replaced.into_iter(), Saved::default());
-        for (start, file) in base.manifest.positions().zip(files) {
-            let snapshot = open_snapshot(file)?;
-            let mut state = State::load(&snapshot).map_err(ArchiveError::from)?;
-            state.replaced = replaced.next().unwrap_or_default();
-            let mut end = Position {
-                seen_ms: base.taken_ms,
-                ..start.clone()
-            };
-            let is_reached = replay.run(self.goal(end.shard), &mut state, &mut end);
-            if !is_reached.map_err(PointError::Replay)? {
-                return Err(PointError::Beyond {
-                    timeline: replay.timeline,
-                    shard: end.shard,
-                    revision: end.revision,
-                    time_ms: end.current_ms.max(end.seen_ms),
-                });
-            }
-            let path = server::Manifest::snapshot_path(directory, ShardId(end.shard));
-            let write = || -> io::Result<String> {
-                let mut out = BufWriter::new(private::create(&path)?);
-                let sha256 = state.write(&snapshot, end.revision, &mut out)?;
-                out.into_inner()?.sync_all()?;
-                Ok(sha256)
-            };
-            saved.shards.push(SavedShard {
-                sha256: write().map_err(file_error(&path))?,
-                prefix: end.prefix.clone(),
+/// Replays and writes each shard, with the buckets that `replaced` has for it.
+fn save_shards(
+    base: &Base<'_>,
+    files: &[PacedFile],
+    goal: impl Fn(u32) -> Goal,
+    replaced: Vec<Buckets>,
+    directory: &Path,
+) -> Result<Saved, PointError> {
+    let (replay, mut replaced, mut saved) = (base.replay, replaced.into_iter(), Saved::default());
+    for (start, file) in base.manifest.positions().zip(files) {
+        let snapshot = open_snapshot(file)?;
+        let mut state = State::load(&snapshot).map_err(ArchiveError::from)?;
+        state.replaced = replaced.next().unwrap_or_default();
+        let mut end = Position {
+            seen_ms: base.taken_ms,
+            ..start.clone()
+        };
+        let is_reached = replay.run(goal(end.shard), &mut state, &mut end);
+        if !is_reached.map_err(PointError::Replay)? {
+            return Err(PointError::Beyond {
+                timeline: replay.timeline,
+                shard: end.shard,
+                revision: end.revision,
+                time_ms: end.current_ms.max(end.seen_ms),
             });
-            saved.users_checked_ms = saved.users_checked_ms.max(state.users_checked_ms);
-            saved.ends.push(end);
         }
-        Ok(saved)
+        let path = server::Manifest::snapshot_path(directory, ShardId(end.shard));
+        let write = || -> io::Result<String> {
+            let mut out = BufWriter::new(private::create(&path)?);
+            let sha256 = state.write(&snapshot, end.revision, &mut out)?;
+            out.into_inner()?.sync_all()?;
+            Ok(sha256)
+        };
+        saved.shards.push(SavedShard {
+            sha256: write().map_err(file_error(&path))?,
+            prefix: end.prefix.clone(),
+        });
+        saved.users_checked_ms = saved.users_checked_ms.max(state.users_checked_ms);
+        saved.ends.push(end);
     }
+    Ok(saved)
 }
 
 /// Returns the reason why the end of a timeline, reached from a snapshot, may not be the newest state that was stored.

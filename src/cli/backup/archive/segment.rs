@@ -23,6 +23,9 @@ pub(crate) struct Segment {
     /// Time of the last successful check of the users. A head has it too, but is stored later.
     #[prost(int64, tag = "3")]
     pub(crate) users_checked_ms: i64,
+    /// Version of users that the stream has sent, and that are not older than the last revision. Zero for none.
+    #[prost(uint64, tag = "4")]
+    pub(crate) users_version: u64,
 }
 
 impl Segment {

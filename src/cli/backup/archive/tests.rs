@@ -31,7 +31,7 @@ fn segments_are_checked() {
     let segment = Segment {
         previous: Some(7),
         revisions: vec![put(2, "v")],
-        users_checked_ms: 0,
+        ..Segment::default()
     };
     let sealed = segment.seal("name");
     let body = b"\x0d\x07\0\0\0\x12\x13\x08\x02\x18\xc8\x01\x22\x0c\x0a\x01k\x10\x02\x18\x02\x20\x01\x2a\x01v";
@@ -167,6 +167,7 @@ fn user_changes() {
         timeline: 10,
         after_ms,
         seen_ms,
+        ..UserChange::default()
     };
     let lacks = |index: &Index, current_ms| {
         let root = Position {
@@ -214,6 +215,7 @@ fn changes_during_a_load_are_seen() {
         timeline: 10,
         after_ms: 11,
         seen_ms: 12,
+        ..UserChange::default()
     });
     // A pipe holds the first read until the index has changed.
     std::fs::remove_file(&path).expect("removed");
@@ -245,7 +247,7 @@ fn replay(segments: &[(&[Revision], &[Revision])], goal: Goal) -> Result<Option<
         before
             .iter()
             .for_each(|revision| position.advance(revision));
-        let encoded = Archive::encode_segment(1, &position, revisions.to_vec(), 0);
+        let encoded = Archive::encode_segment(1, &position, revisions.to_vec(), 0, 0);
         let (name, sealed) = encoded.expect("revisions");
         archive.write_sealed(name, &sealed)?;
     }

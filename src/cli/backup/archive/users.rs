@@ -1,4 +1,4 @@
-//! The users and roles of a point. Only snapshots have them, so a point between two snapshots may have unknown ones.
+//! The users and roles of a point before the newest. Only snapshots have them, so they may be unknown between two.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use super::{Manifest, Result, UserChange, open_snapshot};
 use crate::changes::time_text;
 
 /// Reason why the source may have had other users at a point than the snapshot before it.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Copy, Debug, thiserror::Error)]
 pub(crate) enum Doubt {
     #[error(
         "users or roles have changed between {} and {}",
@@ -64,6 +64,7 @@ impl Base<'_> {
                     timeline,
                     after_ms: self.manifest.begun_ms(),
                     seen_ms: *seen_ms,
+                    ..UserChange::default()
                 })));
             }
         }

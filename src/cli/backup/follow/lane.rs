@@ -36,6 +36,8 @@ struct Queue {
     size_bytes: usize,
     /// Wall time at which the source had nothing beyond this queue.
     current_ms: i64,
+    /// Last revision whose users the stream has sent, and their version.
+    users_sent: (i64, u64),
     /// Whether the reader has ended.
     is_closed: bool,
 }
@@ -68,7 +70,7 @@ impl Lane {
     ) {
         let start = self.stored();
         source.reload();
-        let mut stream = ChangeStream::new(&source.client, start.clone(), is_fresh);
+        let mut stream = ChangeStream::new(&source.client, start.clone(), is_fresh).with_users();
         let (mut warnings, mut stop) = (Warnings::default(), None);
         let is_over = || timeline.end.get().is_some() || follower.fatal.get().is_some();
         while !is_over() {
@@ -84,7 +86,7 @@ impl Lane {
                 continue;
             }
             match stream.poll() {
-                Ok(revision) => self.push(revision, stream.position().current_ms),
+                Ok(revision) => self.push(timeline, revision, &stream),
                 Err(StreamError::Broken(reason)) => {
                     timeline
                         .has_diverged
@@ -97,7 +99,8 @@ impl Lane {
                     follower.note_failure(&mut warnings, "cannot read changes", &source, &failure);
                     if source.reload() {
                         stream =
-                            ChangeStream::new(&source.client, stream.position().clone(), false);
+                            ChangeStream::new(&source.client, stream.position().clone(), false)
+                                .with_users();
                     }
                     if !wait(RETRY_INTERVAL, || follower.is_stopping()) {
                         break;
@@ -172,12 +175,19 @@ impl Lane {
         let mut end = start.clone();
         revisions.iter().for_each(|revision| end.advance(revision));
         end.current_ms = end.current_ms.max(current_ms);
+        let (sent_revision, version) = lock(&self.queue).users_sent;
+        let version = if end.revision <= sent_revision {
+            version
+        } else {
+            0
+        };
         // After the clock was set back, the position of a quiet shard stands still.
         if end != start || wall_ms() < end.current_ms {
             timeline.users.await_check();
         }
+        timeline.users.store_sent(follower, timeline.id)?;
         let checked_ms = timeline.users.checked_ms();
-        let encoded = Archive::encode_segment(timeline.id, &start, revisions, checked_ms);
+        let encoded = Archive::encode_segment(timeline.id, &start, revisions, checked_ms, version);
         if let Some((name, sealed)) = encoded {
             let write = || follower.archive.write_sealed(name, &sealed);
             follower.retry("cannot store changes", || follower.is_stopping(), write)?;
@@ -185,11 +195,15 @@ impl Lane {
         Some(end)
     }
 
-    fn push(&self, revision: Option<Revision>, current_ms: i64) {
-        let mut queue = lock(&self.queue);
+    fn push(&self, timeline: &Timeline, revision: Option<Revision>, stream: &ChangeStream) {
+        let (mut queue, position) = (lock(&self.queue), stream.position());
+        if let Some(users) = stream.users() {
+            timeline.users.offer(users);
+            queue.users_sent = (position.revision, users.version);
+        }
         queue.size_bytes += revision.as_ref().map_or(0, Revision::size_bytes);
         queue.revisions.extend(revision);
-        queue.current_ms = current_ms;
+        queue.current_ms = position.current_ms;
     }
 
     /// Returns the revisions of a segment, the time at which the source had no later one, and whether the queue has ended.

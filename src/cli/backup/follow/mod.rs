@@ -273,7 +273,7 @@ impl Follower<'_> {
         self.set_proof(timeline, Proof::None);
         if self.is_rejected.load(SeqCst) && timeline.is_verified.load(SeqCst) {
             // The source has accepted these credentials before.
-            timeline.users.store_change(self, timeline.id);
+            timeline.users.store_change(self, timeline.id, None);
         }
         if !timeline.has_snapshot() {
             self.fail(NO_SNAPSHOT);

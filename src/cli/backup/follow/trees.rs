@@ -156,6 +156,8 @@ impl TreeWatch {
             step,
         };
         let sealed = tree.seal(name);
+        // As for a segment: the index must have a change of the users that protects this tree.
+        timeline.users.await_check();
         let write = || follower.archive.write_sealed(name, &sealed);
         let is_over = || is_done() || follower.is_stopping();
         match follower.retry("cannot store the v2 tree", is_over, write) {

@@ -1,5 +1,6 @@
-//! The watch of the source's users and roles. Only a snapshot has them, so each change calls for a new one.
+//! The watch of the source's users and roles. Earlier points have them from snapshots, so each change calls for a new one.
 //!
+//! The streams of a Kontiki send changed users, which the index keeps for the newest point. Other sources only allow checks.
 //! A writer has the users checked before it stores a segment. A change reaches the index before that segment does. So a
 //! restore knows of the change even if the follower is killed before its next snapshot. A failed check does not
 //! hold a segment back. So heads and segments have the time of the last successful check, and a later point is doubtful.
@@ -14,7 +15,8 @@ use kontiki_etcd::api::pb::etcdserverpb::AuthStatusRequest;
 use super::lane::lock;
 use super::source::Source;
 use super::{Follower, Timeline, Warnings, log, warn};
-use crate::backup::archive::{UserChange, Users};
+use crate::backup::archive::{Index, UserChange, Users};
+use crate::changes::stream::StreamUsers;
 use crate::changes::wall_ms;
 
 /// Longest wait for a check. The last changes of a failed source matter more than its users.
@@ -22,7 +24,11 @@ const CHECK_TIME_MAX: Duration = Duration::from_secs(2);
 const UNRECORDED: &str = "cannot record in the archive that users or roles have changed, so a restore has the earlier \
                           ones. Repair the archive, and start the follower again";
 
-pub(super) struct UserWatch(Mutex<State>);
+pub(super) struct UserWatch {
+    state: Mutex<State>,
+    /// Version of the last users of a stream that were stored. Locked from the comparison of users until they are stored.
+    stored: Mutex<Option<Users>>,
+}
 
 struct State {
     /// Users that the source had at `checked_ms`. `None` after a snapshot that does not name them.
@@ -30,6 +36,8 @@ struct State {
     checked_ms: i64,
     /// Time at which the last change was seen, until a snapshot has it.
     unsaved_ms: Option<i64>,
+    /// Newest users that a stream has sent.
+    sent: Option<StreamUsers>,
     /// Requests for a check, and those of them that were served, with or without success.
     request_count: u64,
     served_count: u64,
@@ -37,13 +45,17 @@ struct State {
 
 impl UserWatch {
     pub(super) fn new(users: Option<Users>, checked_ms: i64, unsaved_ms: Option<i64>) -> UserWatch {
-        UserWatch(Mutex::new(State {
-            users,
-            checked_ms,
-            unsaved_ms,
-            request_count: 0,
-            served_count: 0,
-        }))
+        UserWatch {
+            state: Mutex::new(State {
+                users,
+                checked_ms,
+                unsaved_ms,
+                sent: None,
+                request_count: 0,
+                served_count: 0,
+            }),
+            stored: Mutex::new(users),
+        }
     }
 
     /// Serves the requests for a check until `is_done` returns true.
@@ -57,7 +69,7 @@ impl UserWatch {
         let mut warnings = Warnings::default();
         // The users of another history say nothing about this timeline.
         let is_due = || {
-            let state = lock(&self.0);
+            let state = lock(&self.state);
             state.request_count > state.served_count && timeline.is_verified.load(SeqCst)
         };
         loop {
@@ -65,7 +77,8 @@ impl UserWatch {
             if is_done() {
                 return;
             }
-            let (request_count, begun_ms) = (lock(&self.0).request_count, wall_ms());
+            let (request_count, begun_ms) = (lock(&self.state).request_count, wall_ms());
+            let before = self.current();
             let checked = follower.check_alarm(&mut source.client);
             match checked.and_then(|()| Ok(source.client.call(&AuthStatusRequest {})?)) {
                 Ok(status) => {
@@ -74,7 +87,7 @@ impl UserWatch {
                         is_enabled: status.enabled,
                     };
                     if timeline.accepts(status.header.unwrap_or_default().cluster_id) {
-                        self.note(follower, timeline, users, begun_ms);
+                        self.note(follower, timeline, (before, users), begun_ms);
                     }
                 }
                 Err(failure) => {
@@ -88,72 +101,132 @@ impl UserWatch {
                     source.reload();
                 }
             }
-            lock(&self.0).served_count = request_count;
+            lock(&self.state).served_count = request_count;
         }
     }
 
     /// Waits for a check that begins after this call. The check may fail.
     pub(super) fn await_check(&self) {
-        let mut state = lock(&self.0);
+        let mut state = lock(&self.state);
         state.request_count += 1;
         let request_count = state.request_count;
         drop(state);
         wait(CHECK_TIME_MAX, || {
-            lock(&self.0).served_count >= request_count
+            lock(&self.state).served_count >= request_count
         });
+    }
+
+    pub(super) fn offer(&self, users: &StreamUsers) {
+        let sent = &mut lock(&self.state).sent;
+        if sent
+            .as_ref()
+            .is_none_or(|sent| sent.version < users.version)
+        {
+            *sent = Some(users.clone());
+        }
+    }
+
+    /// Stores the users that were offered, if they are new. Returns `None` if the command ends while the archive fails.
+    pub(super) fn store_sent(&self, follower: &Follower<'_>, timeline: i64) -> Option<()> {
+        let mut stored = lock(&self.stored);
+        let Some(sent) = lock(&self.state).sent.clone() else {
+            return Some(());
+        };
+        let users = Some(Users::from_version(sent.version));
+        if users > *stored {
+            let change = (users > self.current()).then(|| self.begin_change(timeline, users));
+            store(follower, |index| {
+                index.set_newest_users(timeline, &sent);
+                change
+                    .into_iter()
+                    .for_each(|change| index.add_user_change(change));
+            })?;
+            let mut state = lock(&self.state);
+            (*stored, state.users) = (users, state.users.max(users));
+        }
+        Some(())
     }
 
     /// Returns the time of the last successful check. The index has every earlier change.
     pub(super) fn checked_ms(&self) -> i64 {
-        lock(&self.0).checked_ms
+        lock(&self.state).checked_ms
     }
 
     /// Returns the users of the last check.
     pub(super) fn current(&self) -> Option<Users> {
-        lock(&self.0).users
+        lock(&self.state).users
     }
 
     /// Returns the time at which the source still had the users of the newest snapshot, or `None` after a change.
     pub(super) fn saved_ms(&self) -> Option<i64> {
-        let state = lock(&self.0);
+        let state = lock(&self.state);
         state.unsaved_ms.is_none().then_some(state.checked_ms)
     }
 
     pub(super) fn note_snapshot(&self, begun_ms: i64) {
-        let unsaved_ms = &mut lock(&self.0).unsaved_ms;
+        let unsaved_ms = &mut lock(&self.state).unsaved_ms;
         *unsaved_ms = unsaved_ms.filter(|seen_ms| *seen_ms > begun_ms);
     }
 
-    /// Stores that the users have changed since the last check. Returns whether it did before the command had to end.
-    pub(super) fn store_change(&self, follower: &Follower<'_>, timeline: i64) -> bool {
-        let change = UserChange {
-            timeline,
-            after_ms: lock(&self.0).checked_ms,
-            seen_ms: wall_ms(),
-        };
-        lock(&self.0).unsaved_ms = Some(change.seen_ms);
-        let archive = follower.archive;
-        let write = || archive.update_index(|index| index.add_user_change(change));
-        let is_over = || follower.is_stopping() && follower.is_late();
-        let is_stored = follower
-            .retry("cannot store the index", is_over, write)
-            .is_some();
-        if !is_stored {
-            // The command may already have another error.
-            warn(UNRECORDED);
-            follower.fail(UNRECORDED);
-        }
-        is_stored
+    /// Stores that the users have changed since the last check: to `users`, or so that the follower is locked out.
+    pub(super) fn store_change(
+        &self,
+        follower: &Follower<'_>,
+        timeline: i64,
+        users: Option<Users>,
+    ) -> Option<()> {
+        let change = self.begin_change(timeline, users);
+        store(follower, |index| index.add_user_change(change))
     }
 
-    fn note(&self, follower: &Follower<'_>, timeline: &Timeline, users: Users, begun_ms: i64) {
-        if self.current() != Some(users) {
+    fn begin_change(&self, timeline: i64, users: Option<Users>) -> UserChange {
+        if users.is_some() {
             log("users or roles have changed: a new snapshot is due");
-            if !self.store_change(follower, timeline.id) {
+        }
+        let (mut state, seen_ms) = (lock(&self.state), wall_ms());
+        state.unsaved_ms = Some(seen_ms);
+        UserChange {
+            timeline,
+            after_ms: state.checked_ms,
+            seen_ms,
+            // A lower version is that of another history.
+            users: users.filter(|_| users > state.users),
+            is_lockout: users.is_none(),
+        }
+    }
+
+    /// Notes a check that has found `users`. At its begin, the users `before` were known.
+    fn note(
+        &self,
+        follower: &Follower<'_>,
+        timeline: &Timeline,
+        (before, users): (Option<Users>, Users),
+        begun_ms: i64,
+    ) {
+        let _alone = lock(&self.stored);
+        // A stream may have sent later users meanwhile.
+        if !(before..=self.current()).contains(&Some(users)) {
+            if self
+                .store_change(follower, timeline.id, Some(users))
+                .is_none()
+            {
                 return;
             }
+            lock(&self.state).users = Some(users);
         }
-        let mut state = lock(&self.0);
-        (state.users, state.checked_ms) = (Some(users), begun_ms);
+        lock(&self.state).checked_ms = begun_ms;
     }
+}
+
+/// Changes the index. Returns `None` if the command had to end before.
+fn store(follower: &Follower<'_>, change: impl Fn(&mut Index)) -> Option<()> {
+    let write = || follower.archive.update_index(&change);
+    let is_over = || follower.is_stopping() && follower.is_late();
+    let stored = follower.retry("cannot store the index", is_over, write);
+    if stored.is_none() {
+        // The command may already have another error.
+        warn(UNRECORDED);
+        follower.fail(UNRECORDED);
+    }
+    stored
 }

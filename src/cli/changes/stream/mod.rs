@@ -23,7 +23,7 @@ use kontiki_etcd::api::pb::Message as _;
 use kontiki_etcd::api::pb::etcdserverpb::watch_request::RequestUnion;
 use kontiki_etcd::api::pb::etcdserverpb::{self as pb, WatchRequest, WatchResponse};
 use kontiki_etcd::api::pb::mvccpb::KeyValue;
-use kontiki_etcd::api::watch::SHARD_WATCH_ID_FIRST;
+use kontiki_etcd::api::watch::{self, SHARD_WATCH_ID_FIRST};
 
 use self::batches::{Batches, last_revision};
 use self::leases::KnownLeases;
@@ -58,6 +58,17 @@ pub(crate) struct Snapshot {
     /// Ends of the files.
     pub(crate) positions: Vec<Position>,
     pub(crate) files: Vec<File>,
+}
+
+/// Users and roles that a Kontiki has sent in the stream. They are not older than any revision that the stream has returned.
+#[derive(Clone)]
+pub(crate) struct StreamUsers {
+    /// See [`AuthTable::version`](kontiki_engine::keyspace::auth::AuthTable::version).
+    pub(crate) version: u64,
+    /// Encoded [`Rows`](kontiki_etcd::backup::auth::Rows).
+    pub(crate) rows: Bytes,
+    /// Shard of the stream, and the revision that it had at the source.
+    pub(crate) sent_at: (u32, i64),
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -179,6 +190,7 @@ pub(crate) struct ChangeStream {
     leases: KnownLeases,
     /// Number of batches that the next connection collects. `None` for a single watch.
     batch_count: Option<usize>,
+    wants_users: bool,
 }
 
 /// State of one connection.
@@ -205,6 +217,7 @@ struct Watch {
     backlog: Option<i64>,
     /// Whether the connection was closed to catch up. A new one follows the responses in `ahead`.
     is_closed: bool,
+    users: Option<StreamUsers>,
 }
 
 impl ChangeStream {
@@ -222,7 +235,20 @@ impl ChangeStream {
             probe_due: now(),
             leases: KnownLeases::default(),
             batch_count: None,
+            wants_users: false,
         }
+    }
+
+    /// Makes the stream ask for the users and roles. An etcd, and a Kontiki up to 0.5.0, send none.
+    pub(crate) fn with_users(mut self) -> ChangeStream {
+        self.wants_users = true;
+        self
+    }
+
+    /// Returns the last users of the present connection, if its source has the history of the position.
+    pub(crate) fn users(&self) -> Option<&StreamUsers> {
+        let watch = self.watch.as_ref().filter(|watch| watch.is_verified)?;
+        watch.users.as_ref()
     }
 
     pub(crate) fn position(&self) -> &Position {
@@ -317,6 +343,7 @@ impl ChangeStream {
         self.watcher
             .stream(WatchRequest::PATH, &[("hasleader", "true")])
             .map_err(Failure::from)?;
+        let wants_users = self.wants_users && batches.is_none();
         for (watch_id, start_revision) in watches {
             let create = pb::WatchCreateRequest {
                 key: Bytes::from_static(&[0]),
@@ -324,6 +351,7 @@ impl ChangeStream {
                 start_revision,
                 watch_id,
                 fragment: true,
+                filters: Vec::from_iter(wants_users.then_some(watch::USERS)),
                 ..pb::WatchCreateRequest::default()
             };
             let request = WatchRequest {
@@ -351,6 +379,12 @@ impl ChangeStream {
         watch.probes.truncate(PROBES_MAX - 1);
         watch.probes.push_back((time_ms, header.revision));
         self.probe_due = now() + PROBE_INTERVAL;
+        // Without writes, only this request makes a Kontiki send changed users.
+        if self.wants_users && self.position.history.is_some() {
+            let request_union = Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
+            let sent = self.watcher.send(&WatchRequest { request_union }, false);
+            sent.map_err(Failure::from)?;
+        }
         Ok(())
     }
 
@@ -399,12 +433,27 @@ impl ChangeStream {
             self.floor = response.compact_revision;
             return Ok(false);
         }
+        // After `auth enable`, the users are sent only to a watch that was created with a login.
+        if watch.users.is_some() && self.watcher.needs_login(&response.cancel_reason) {
+            self.is_fresh = false;
+            return Ok(false);
+        }
         if response.canceled {
             return Err(self.cancellation(&response.cancel_reason).into());
         }
         let header = response.header.unwrap_or_default();
         if header.cluster_id != self.position.cluster {
             return Err(Break::OtherCluster(header.cluster_id).into());
+        }
+        if let [event] = &response.events[..]
+            && let (watch::USERS, Some(users)) = (event.r#type, &event.kv)
+        {
+            watch.users = Some(StreamUsers {
+                version: users.version.cast_unsigned(),
+                rows: Bytes::copy_from_slice(&users.value),
+                sent_at: (self.position.shard, header.revision),
+            });
+            return Ok(true);
         }
         if let Some(last) = last_revision(&response) {
             (watch.stall_ticks, watch.received_ms) = (0, received_ms);

@@ -1,15 +1,14 @@
 //! Faults of an archive and of its source: a command either has the right state, or fails with the cause.
 
-use std::io::{Read as _, Write as _};
-use std::net::{Shutdown, TcpListener, TcpStream};
-use std::sync::Arc;
+use std::io::Write as _;
+use std::net::TcpStream;
 
 use kontiki_harness::server::free_port;
 
 use super::*;
 use crate::cluster::migrate::Migration;
 
-const ENABLE_AUTH: [&str; 3] = [
+pub(super) const ENABLE_AUTH: [&str; 3] = [
     "user add root:secret",
     "user grant-role root root",
     "auth enable",
@@ -293,67 +292,6 @@ fn a_restart_hides_no_loss() {
     source.start_missing();
     follower.expect("saved a snapshot at revision 2").stop();
     restore(&source, "--save=newest").expect("a new timeline");
-}
-
-/// Starts a relay to the first member that makes `AuthStatus` an unknown method. Returns the flag for its endpoint.
-fn without_auth_status(source: &Group) -> String {
-    const METHOD: &[u8] = b"AuthStatus";
-    let relay = |mut from: &TcpStream, mut to: &TcpStream| {
-        let mut buffer = [0; 16_384];
-        while let Ok(size @ 1..) = from.read(&mut buffer) {
-            let mut windows = buffer[..size].windows(METHOD.len());
-            if let Some(at) = windows.position(|bytes| bytes == METHOD) {
-                buffer[at] = b'X';
-            }
-            if to.write_all(&buffer[..size]).is_err() {
-                break;
-            }
-        }
-        let _ = to.shutdown(Shutdown::Both);
-    };
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let flag = format!("--endpoints={}", listener.local_addr().expect("an address"));
-    let member = source.options[0].client_address().to_string();
-    std::thread::spawn(move || {
-        for client in listener.incoming().flatten() {
-            let ends = Arc::new([client, TcpStream::connect(&member).expect("a connection")]);
-            for side in 0..2 {
-                let ends = Arc::clone(&ends);
-                std::thread::spawn(move || relay(&ends[side], &ends[1 - side]));
-            }
-        }
-    });
-    flag
-}
-
-/// Goal: while the checks of the users fail, changes are stored, and a restore is refused. A restart keeps the time of the last
-/// successful check. The first successful one saves the users.
-#[test]
-fn failed_checks_of_users_prove_nothing() {
-    let source = single("unchecked", &["--bcrypt-cost=4"]);
-    let error = |name: &str| restore(&source, &format!("--save={name}")).err();
-    let follower = Follower::start(&source, &[]).expect("saved a snapshot");
-    ctl(&source, &["put a 1"]);
-    follower.stop();
-    assert_eq!(error("checked"), None);
-    ctl(&source, &ENABLE_AUTH);
-    let flags = [&without_auth_status(&source), "--user=root:secret"];
-    let [first, second] = ["first", "second"].map(|name| {
-        let follower = Follower::of(&source, &flags).expect("cannot check the users");
-        ctl(&source, &["put a 2 --user=root:secret"]);
-        follower.stop();
-        error(name).expect("an error")
-    });
-    assert!(
-        first.contains("no check of users") && first.contains("with authentication off"),
-        "{first}"
-    );
-    assert_eq!(first, second);
-    listed(&source, " to 4,");
-    Follower::start(&source, &flags[1..])
-        .expect("saved a snapshot")
-        .stop();
-    assert_eq!(error("saved"), None);
 }
 
 /// Goal: a restore into an existing directory writes nothing beside it, and leaves no temporary files in it.
