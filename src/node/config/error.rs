@@ -61,11 +61,8 @@ pub enum ConfigError {
         name: &'static str,
         variable: String,
     },
-    #[error(
-        "--root-password-file is ignored beside --config-file, so the cluster would stay open: \
-         move it into the file, as root-password-file"
-    )]
-    IgnoredPassword,
+    #[error("{place} would be ignored, because {reason}, or remove it")]
+    Ignored { place: Place, reason: String },
     #[error("{given} is not supported by this version of kontiki: {remedy}")]
     NotYet { given: Given, remedy: &'static str },
     #[error("{}: \"{}\" is not one of {choices}", given.place, given.text)]

@@ -10,7 +10,7 @@ use super::error::ConfigError;
 use super::flags::{self, FILE_SECTIONS, Flag};
 use super::given::{FileLine, Given, Place};
 use super::report::Report;
-use super::sources::Setting;
+use super::sources::{EMPTY, Setting};
 use super::value::{Kind, Value, ValueError};
 use super::{ConfigFile, Notice};
 
@@ -115,11 +115,17 @@ impl Reader<'_> {
                 "the configuration file sets an unknown option",
                 &[("option", key), ("line", &line.to_string())],
             ));
-            return;
+            return self.check_unknown(key, line, &content);
         };
         let text = match text_of(flag.kind, content) {
-            Ok(Some(text)) => text,
-            Ok(None) => return,
+            // As in etcd, where an empty token is a token.
+            Ok(Some(text)) if !text.is_empty() || flag.name == "initial-cluster-token" => text,
+            // Any other empty value means the default, but this one would leave the cluster open.
+            Ok(_) if flag.name.ends_with("root-password-file") => {
+                let place = self.given(key, line, String::new()).place;
+                return self.report.ignore(flag, place, EMPTY);
+            }
+            Ok(_) => return,
             Err(reason) => {
                 let given = self.given(key, line, "...".to_owned());
                 self.report
@@ -128,10 +134,6 @@ impl Reader<'_> {
                 return;
             }
         };
-        // As in etcd, where an empty token is a token.
-        if text.is_empty() && flag.name != "initial-cluster-token" {
-            return;
-        }
         let value = Value::parse_yaml(flag.kind, &text);
         let given = self.given(key, line, flag.shown(&text));
         match value {
@@ -140,6 +142,21 @@ impl Reader<'_> {
                 .report
                 .errors
                 .push(ConfigError::InvalidValue { given, reason }),
+        }
+    }
+
+    /// Reports Kontiki's own options that are misspelt, or stand in a section.
+    fn check_unknown(&mut self, key: &str, line: u64, content: &Content) {
+        let in_section = key.rsplit('.').next().and_then(flags::find_meant);
+        if let Some(meant) = flags::find_meant(key).or(in_section) {
+            let reason = format!("it is unknown: write {} at the top level", meant.name);
+            let place = self.given(key, line, String::new()).place;
+            self.report.ignore(meant, place, reason);
+        }
+        if let Content::Map(entries) = content {
+            for (inner, node) in entries {
+                self.check_unknown(inner, node.line, &node.content);
+            }
         }
     }
 

@@ -145,6 +145,16 @@ impl Flag {
         format!("{prefix}{}", in_capitals(self.name))
     }
 
+    /// Returns whether etcd lacks the flag, so that no setup of etcd relies on its being ignored.
+    pub(super) fn is_own(&self) -> bool {
+        let others = [
+            "auto-promote",
+            "bootstrap-with-majority",
+            "import-etcd-data",
+        ];
+        self.group == Group::Kontiki || others.contains(&self.name)
+    }
+
     /// Returns `value` for messages, without passwords.
     pub(super) fn shown(&self, value: &str) -> String {
         let secret = matches!(self.name, "discovery-user" | "discovery-password");
@@ -168,6 +178,28 @@ pub(super) fn find_variable(name: &str) -> Option<&'static Flag> {
     let elsewhere = |flag: &Flag| matches!(flag.name, "config-file" | "version" | "help");
     let mut flags = FLAGS.iter().filter(|flag| !elsewhere(flag));
     flags.find(|flag| flag.variable() == name)
+}
+
+/// Returns the flag that an unknown key or variable probably stands for, unless etcd would ignore the same mistake.
+///
+/// Case, separators, the prefix and one typo in eight letters do not matter. Flags of one word are left out, because
+/// scripts use names such as `ETCD_CORES` for themselves.
+pub(super) fn find_meant(unknown: &str) -> Option<&'static Flag> {
+    let letters = |name: &str| name.replace(['-', '_', '.', ' '], "").to_ascii_lowercase();
+    let typed = letters(unknown);
+    let own = typed.strip_prefix("kontiki");
+    let typed = own.or(typed.strip_prefix("etcd")).unwrap_or(&typed);
+    let is_checked = |flag: &&Flag| {
+        flag.name.contains('-') && (flag.is_own() || own.is_some() && flag.group == Security)
+    };
+    let similar = FLAGS.iter().filter(is_checked).filter_map(|flag| {
+        let name = letters(flag.name);
+        let typos_max = name.len() / 8;
+        let is_as_long = typed.len().abs_diff(name.len()) <= typos_max;
+        let typos = is_as_long.then(|| strsim::osa_distance(typed, &name))?;
+        (typos <= typos_max).then_some((typos, flag))
+    });
+    Some(similar.min_by_key(|(typos, _)| *typos)?.1)
 }
 
 /// Returns the variable's name for a flag, without prefix.
@@ -259,7 +291,7 @@ pub const FLAGS: &[Flag] = &[
     works("listen-client-urls", Text, "http://localhost:2379", Member, "URLs to listen on for clients: http or https with an IP address or localhost, or unix or unixs with a path. 0.0.0.0 and [::] each cover IPv4 and IPv6."),
     works("advertise-client-urls", Text, "http://localhost:2379", Member, "URLs at which clients reach this member; required when --listen-client-urls is set."),
     works("listen-peer-urls", Text, "http://localhost:2380", Member, "URLs to listen on for peers: http or https with an IP address or localhost. 0.0.0.0 and [::] each cover IPv4 and IPv6."),
-    works("config-file", Text, "", Member, "YAML or JSON configuration file. If set, all other flags and variables are ignored."),
+    works("config-file", Text, "", Member, "YAML or JSON configuration file. If set, etcd's other flags and variables are ignored, and Kontiki's own must be in the file."),
     works("version", Bool, "false", Member, "Print the version and exit."),
     works("help", Bool, "false", Member, "Print this help and exit."),
 

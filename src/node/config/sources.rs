@@ -12,8 +12,15 @@ use super::{ConfigFile, Notice, file, gates, lists};
 
 /// Variables with etcd's prefix that are read elsewhere.
 const OTHER_VARIABLES: &[&str] = &["ETCD_CONFIG_FILE", "ETCD_UNSUPPORTED_ARCH"];
-/// A file overrides all flags, as in etcd. Only this one, which etcd lacks, must not be dropped.
-const ROOT_PASSWORD: &str = "root-password-file";
+/// Flags that must not be empty, as `--flag=$UNSET` is. The member would be open, unaudited, or in another cluster.
+const NEVER_EMPTY: &[&str] = &[
+    "root-password-file",
+    "initial-root-password-file",
+    "audit-log",
+    "migrate-from",
+    "replicas-file",
+];
+pub(super) const EMPTY: &str = "it is empty: give it a value";
 
 /// Options that were set, each checked for its kind.
 #[derive(Debug, Default)]
@@ -60,21 +67,17 @@ impl Settings {
                 "Loaded server configuration from a file; all other flags and environment variables are ignored",
                 &[("path", config_file.path)],
             ));
-            let mut variables = environment.iter().filter(|(_, text)| !text.is_empty());
-            let is_password = |flag: &Flag| flag.name == ROOT_PASSWORD;
-            let wants_password = settings.by_flag.contains_key(ROOT_PASSWORD)
-                || variables.any(|(name, _)| flags::find_variable(name).is_some_and(is_password));
-            let from_file = file::parse(config_file, report);
-            let by_flag = from_file.into_iter();
+            report_replaced(&settings, environment, report);
+            let by_flag = file::parse(config_file, report).into_iter();
             settings.by_flag = by_flag
                 .map(|(flag, setting)| (flag.name, setting))
                 .collect();
-            if wants_password && !settings.by_flag.contains_key(ROOT_PASSWORD) {
-                report.errors.push(ConfigError::IgnoredPassword);
-            }
         } else {
             settings.take_environment(environment, report);
         }
+        let ignored = report.ignored.drain(..);
+        let unset = ignored.filter(|(flag, _)| !settings.is_set(flag.name));
+        report.errors.extend(unset.map(|(_, error)| error));
         settings.rename();
         settings.tidy_lists(report);
         settings.check_support(report);
@@ -82,6 +85,10 @@ impl Settings {
     }
 
     fn take(&mut self, flag: &'static Flag, place: Place, text: &str, report: &mut Report) {
+        if text.is_empty() && NEVER_EMPTY.contains(&flag.name) {
+            self.by_flag.remove(flag.name);
+            return report.ignore(flag, place, EMPTY);
+        }
         let given = Given {
             place,
             text: flag.shown(text),
@@ -104,6 +111,10 @@ impl Settings {
     fn take_environment(&mut self, environment: &[(String, String)], report: &mut Report) {
         for (name, text) in environment.iter().filter(|(_, text)| !text.is_empty()) {
             let Some(flag) = flags::find_variable(name) else {
+                if let Some(meant) = flags::find_meant(name) {
+                    let reason = format!("it is unknown: write {} instead", meant.variable());
+                    report.ignore(meant, Place::Variable(name.clone()), reason);
+                }
                 let ours = name.starts_with("ETCD_") || name.starts_with("KONTIKI_");
                 if ours && !OTHER_VARIABLES.contains(&name.as_str()) && !is_ignored(name) {
                     report.notices.push(Notice::warning(
@@ -238,6 +249,26 @@ impl Settings {
             Some(setting) => setting.value.clone(),
             None => default_of(row(name)),
         }
+    }
+}
+
+/// Reports those of Kontiki's own flags and variables that a configuration file replaces.
+fn report_replaced(line: &Settings, environment: &[(String, String)], report: &mut Report) {
+    let on_line = line
+        .by_flag
+        .keys()
+        .map(|name| (row(name), Place::Flag(name)));
+    let variables = environment.iter().filter(|(_, text)| !text.is_empty());
+    let variables = variables.filter_map(|(name, _)| {
+        let flag = flags::find_variable(name).or_else(|| flags::find_meant(name))?;
+        Some((flag, Place::Variable(name.clone())))
+    });
+    for (flag, place) in on_line.chain(variables).filter(|(flag, _)| flag.is_own()) {
+        let reason = format!(
+            "only the configuration file counts: move it into the file, as {}",
+            flag.name
+        );
+        report.ignore(flag, place, reason);
     }
 }
 

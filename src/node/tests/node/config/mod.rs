@@ -1,6 +1,7 @@
 //! Configuration from the outside: command line, environment and file in, a checked `Config` or errors out.
 
 mod deployments;
+mod ignored;
 mod lists;
 mod migration;
 mod page;
@@ -576,17 +577,6 @@ fn printed() {
         version.starts_with("kontiki ")
             && version.lines().any(|line| line == "etcd Version: 3.7.5")
     );
-}
-
-/// Goal: a file does not silently turn off the authentication that a flag or a variable asks for.
-#[test]
-fn file_drops_no_root_password() {
-    let variable = [("KONTIKI_ROOT_PASSWORD_FILE", "p")];
-    for (line, environment) in [("--root-password-file=p", &[][..]), ("", &variable)] {
-        let refusal = read(line, environment, Some("name: a")).expect_err("an open cluster");
-        assert!(refusal.to_string().contains("move it into the file"));
-        read(line, environment, Some("root-password-file: p")).expect("valid");
-    }
 }
 
 /// Goal: `-v` alone prints the version. With a flag, variable or file that configures a member, it is ignored as in etcd.
