@@ -9,7 +9,7 @@ use std::fmt;
 use kontiki_client::text::decode;
 use serde::de::{Deserialize, DeserializeOwned, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_saphyr::{
-    DuplicateKeyPolicy, Error, MessageFormatter as _, NonFiniteFloatPolicy, Spanned,
+    DuplicateKeyPolicy, Error, MessageFormatter as _, NonFiniteFloatPolicy, Options, Spanned,
     UserMessageFormatter,
 };
 
@@ -60,9 +60,11 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Node, String> {
         with_snippet: false,
         non_finite_float_policy: NonFiniteFloatPolicy::PassThrough,
     };
-    serde_saphyr::from_str_with_options::<Spanned<Raw>>(&text, options)
-        .map(|raw| Node::new(raw, &text))
-        .map_err(|error| described(&error, &text))
+    let empty = Node {
+        line: 1,
+        content: Content::Null,
+    };
+    Ok(only_document(&text, options)?.map_or(empty, |raw| Node::new(raw, &text)))
 }
 
 /// Reads another YAML file of an operator, in the encodings of a configuration file.
@@ -71,22 +73,36 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Node, String> {
 /// The fault and its line, for the operator.
 pub fn read_yaml<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     let text = decode(bytes).map_err(|error| error.to_string())?;
-    if text.trim().is_empty() {
-        return Err("the file is empty".to_owned());
-    }
     let options = serde_saphyr::options! {
         budget: serde_saphyr::budget! { max_depth: DEPTH_MAX },
         with_snippet: false,
         // Templates often quote numbers.
         coerce_quoted_scalars: true,
     };
-    serde_saphyr::from_str_with_options(&text, options).map_err(|error| described(&error, &text))
+    let document = only_document(&text, options)?.ok_or("the file is empty")?;
+    Ok(document.value)
+}
+
+/// Returns the document that has content. Templates leave empty ones, as after a last `---`.
+fn only_document<T: DeserializeOwned>(
+    text: &str,
+    options: Options,
+) -> Result<Option<Spanned<T>>, String> {
+    let mut documents: Vec<Spanned<T>> = serde_saphyr::from_multiple_with_options(text, options)
+        .map_err(|error| described(&error, text))?;
+    match documents.get(1) {
+        Some(second) => Err(located(
+            "a second document begins here: remove it",
+            second.referenced.line(),
+            text,
+        )),
+        None => Ok(documents.pop()),
+    }
 }
 
 /// `error` for an operator, with the line of `source`.
 fn described(error: &Error, source: &str) -> String {
     let mut message = match error {
-        Error::MultipleDocuments { .. } => Cow::from("a second document begins here: remove it"),
         Error::NullIntoString { .. } => {
             Cow::from("the value is missing: add it, or remove the key. An empty text is \"\"")
         }
@@ -96,6 +112,11 @@ fn described(error: &Error, source: &str) -> String {
         message = format!("{message}: {advice}").into();
     }
     let number = error.location().map_or(0, |location| location.line());
+    located(&message, number, source)
+}
+
+/// Returns `message` with the line `number` of `source`.
+fn located(message: &str, number: u64, source: &str) -> String {
     let number = usize::try_from(number).unwrap_or_default();
     let reason = match source.lines().nth(number.wrapping_sub(1)) {
         Some(line) => {
@@ -103,7 +124,7 @@ fn described(error: &Error, source: &str) -> String {
             let shown = String::from_iter(line.trim_ascii().chars().take(SHOWN_CHARACTERS_MAX));
             format!("line {number}, {shown:?}: {message}")
         }
-        None => message.into_owned(),
+        None => message.to_owned(),
     };
     // Control characters could change the terminal of the operator.
     reason.replace(char::is_control, " ")

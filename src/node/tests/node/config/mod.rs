@@ -565,6 +565,21 @@ fn file() {
     );
 }
 
+/// Goal: empty documents, as templates leave them, do not count. A second one with content is not dropped.
+#[test]
+fn empty_documents() {
+    for text in ["name: a\n---", "---\r\nname: a\r\n---\r\n# end\r\n---\r\n"] {
+        assert_eq!(read("", &[], Some(text)).expect("valid").0.name, "a");
+        let other = config::read_yaml(text.as_bytes());
+        assert_eq!(other, Ok(serde_json::json!({"name": "a"})));
+    }
+    let message = errors("", &[], Some("name: a\n---\nname: b\n")).to_string();
+    assert!(
+        message.contains("line 3, \"name: b\": a second document"),
+        "{message}"
+    );
+}
+
 /// Goal: help and version are requested whatever else a well-formed line says.
 #[test]
 fn printed() {
