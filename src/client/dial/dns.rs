@@ -1,21 +1,21 @@
 //! Lookups in DNS. They block their thread, and have no cache.
 //!
-//! The resolver gets one absolute name and one server at a time. Its own loops would hide a failure in one search domain
-//! behind an absence in the next, and would not try the next server after a refusal or a timeout.
+//! The library only encodes and decodes messages. Its resolver would hide a failure in one search domain behind an absence
+//! in the next, and would invent addresses in the search domain `localhost`.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use futures_util::future::join_all;
-use hickory_resolver::Resolver;
-use hickory_resolver::config::{NameServerConfig, ResolveHosts, ResolverConfig};
-use hickory_resolver::net::{DnsError, NetError};
-use hickory_resolver::proto::op::ResponseCode;
-use hickory_resolver::proto::rr::{Name, RData, RecordType};
+use hickory_resolver::proto::op::{DnsRequest, DnsRequestOptions, Query, ResponseCode};
+use hickory_resolver::proto::rr::{Name, RData, Record, RecordType};
 
+use super::exchange::exchange;
 use super::resolv_conf::ResolvConf;
-use super::sockets::Sockets;
+
+/// Queries to one server for one name: for the targets of its aliases, and without EDNS.
+const ROUNDS_MAX: usize = 9;
 
 /// Records of addresses, in the order in which they are tried.
 pub(super) const ADDRESS_TYPES: [RecordType; 2] = [RecordType::A, RecordType::AAAA];
@@ -117,8 +117,9 @@ fn graver(earlier: Option<io::Error>, error: io::Error) -> io::Error {
 
 /// Returns the records of the first server that has some, or proves that there are none.
 fn ask_any(conf: &ResolvConf, name: &str, types: &[RecordType]) -> io::Result<Vec<RData>> {
-    // A search domain may make a name too long to exist.
-    let Ok(name) = Name::from_ascii(name) else {
+    // A search domain may make a name too long to exist. Like Go, never reveal a name of Tor (RFC 7686).
+    let is_public = !name.to_ascii_lowercase().ends_with(".onion.");
+    let Some(name) = Name::from_ascii(name).ok().filter(|_| is_public) else {
         return Ok(Vec::new());
     };
     let ask_all = || {
@@ -126,17 +127,9 @@ fn ask_any(conf: &ResolvConf, name: &str, types: &[RecordType]) -> io::Result<Ve
         let runtime = builder.enable_all().build()?;
         let mut failure = None;
         for &server in (0..conf.attempts).flat_map(|_| &conf.servers) {
-            let (cause, text) = match runtime.block_on(ask(conf, server, &name, types, true)) {
-                Ok(Some(records)) => return Ok(records),
-                Ok(None) => (
-                    Cause::Refused,
-                    "the response is empty: the name has no such record, or the server offers no recursion".into(),
-                ),
-                Err(NetError::Dns(DnsError::ResponseCode(ResponseCode::Refused))) => {
-                    (Cause::Refused, "the query was refused".into())
-                }
-                Err(error @ NetError::Timeout) => (Cause::Silent, error.to_string()),
-                Err(error) => (Cause::Failed, error.to_string()),
+            let (cause, text) = match runtime.block_on(ask(conf, server, name.clone(), types)) {
+                Ok(records) => return Ok(records),
+                Err(failure) => failure,
             };
             let text = format!("name server {server}, asked for {name}: {text}");
             failure = Some(graver(failure, cause.error(text)));
@@ -151,68 +144,61 @@ fn ask_any(conf: &ResolvConf, name: &str, types: &[RecordType]) -> io::Result<Ve
     })
 }
 
-/// Asks one server for all types side by side. Returns `None` if its responses are empty and prove nothing, as those of
-/// a server that neither has the zone nor asks other servers.
+/// Asks one server for all types side by side. Returns no records only if its responses prove that there are none.
 async fn ask(
     conf: &ResolvConf,
     server: SocketAddr,
-    name: &Name,
+    mut name: Name,
     types: &[RecordType],
-    uses_edns: bool,
-) -> Result<Option<Vec<RData>>, NetError> {
-    let resolver = resolver(conf, server, uses_edns)?;
-    let lookups = types
-        .iter()
-        .map(|kind| resolver.lookup(name.clone(), *kind));
-    let results = join_all(lookups).await;
-    let answers = results.iter().flatten().flat_map(|found| found.answers());
-    let wanted = answers.filter(|record| types.contains(&record.record_type()));
-    let records = Vec::from_iter(wanted.map(|record| record.data.clone()));
-    if !records.is_empty() {
-        return Ok(Some(records));
-    }
-    // An SOA record proves only that its own type is absent.
-    let (mut is_absent, mut absent_count) = (false, 0);
-    for error in results.into_iter().filter_map(Result::err) {
-        match error {
-            NetError::Dns(DnsError::NoRecordsFound(none)) => {
-                is_absent |= none.response_code == ResponseCode::NXDomain;
-                absent_count += usize::from(none.soa.is_some());
-            }
-            // A server without EDNS rejects the option.
-            NetError::Dns(DnsError::ResponseCode(ResponseCode::FormErr | ResponseCode::NotImp))
-                if uses_edns =>
-            {
-                return Box::pin(ask(conf, server, name, types, false)).await;
-            }
-            error => return Err(error),
+) -> Result<Vec<RData>, (Cause, String)> {
+    use ResponseCode::{FormErr, NXDomain, NoError, NotImp, Refused};
+    let mut options = DnsRequestOptions::default();
+    'round: for _ in 0..ROUNDS_MAX {
+        let exchanges = types.iter().map(|kind| {
+            let request = DnsRequest::from_query(Query::query(name.clone(), *kind), options);
+            exchange(conf, server, request.into_parts().0)
+        });
+        let results = join_all(exchanges).await;
+        let responses = results.iter().flatten();
+        let valid = responses.filter(|response| response.response_code == NoError);
+        // As in Go, the name of a record does not matter: a rewrite of CoreDNS leaves that of its target.
+        let answers = valid.flat_map(|response| &response.answers);
+        let (records, others): (Vec<_>, Vec<_>) = answers
+            .map(|record| record.data.clone())
+            .partition(|data| types.contains(&data.record_type()));
+        if !records.is_empty() {
+            return Ok(records);
         }
+        // An SOA record proves only that its own type is absent.
+        let (mut is_absent, mut absent_count) = (false, 0);
+        for result in &results {
+            let response = result.as_ref().map_err(|error| match error.kind() {
+                io::ErrorKind::TimedOut => (Cause::Silent, "request timed out".into()),
+                _ => (Cause::Failed, error.to_string()),
+            })?;
+            let mut authorities = response.authorities.iter().map(Record::record_type);
+            match response.response_code {
+                NXDomain => is_absent = true,
+                NoError => absent_count += usize::from(authorities.any(RecordType::is_soa)),
+                // A server without EDNS rejects the option.
+                FormErr | NotImp if options.use_edns => {
+                    options.use_edns = false;
+                    continue 'round;
+                }
+                Refused => return Err((Cause::Refused, "the query was refused".into())),
+                code => return Err((Cause::Failed, format!("error response: {code}"))),
+            }
+        }
+        if is_absent || absent_count == types.len() {
+            return Ok(records);
+        }
+        let Some(RData::CNAME(target)) = others.last() else {
+            let text = "the response is empty: the name has no such record, or the server offers no recursion";
+            return Err((Cause::Refused, text.into()));
+        };
+        name = target.0.clone();
     }
-    Ok((is_absent || absent_count == types.len()).then_some(records))
-}
-
-fn resolver(
-    conf: &ResolvConf,
-    server: SocketAddr,
-    uses_edns: bool,
-) -> Result<Resolver<Sockets>, NetError> {
-    let mut config = match conf.is_tcp_only {
-        true => NameServerConfig::tcp(server.ip()),
-        false => NameServerConfig::udp_and_tcp(server.ip()),
-    };
-    for connection in &mut config.connections {
-        connection.port = server.port();
-    }
-    let config = ResolverConfig::from_name_servers(vec![config]);
-    let mut builder = Resolver::builder_with_config(config, Sockets::default());
-    let options = builder.options_mut();
-    options.timeout = conf.timeout;
-    options.attempts = 0;
-    options.edns0 = uses_edns;
-    options.cache_size = 0;
-    options.use_hosts_file = ResolveHosts::Never;
-    options.os_port_selection = true;
-    builder.build()
+    Err((Cause::Failed, "too many aliases".into()))
 }
 
 fn target_of(record: &RData) -> Option<(String, u16)> {

@@ -1,7 +1,7 @@
 //! Lookup of a host name as in etcd's static builds: in `/etc/hosts`, and then in DNS.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use hickory_resolver::Hosts;
 use hickory_resolver::proto::op::Query;
@@ -17,7 +17,15 @@ pub fn look_up(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         return Ok(vec![SocketAddr::new(address, port)]);
     }
     let file = std::fs::read(HOSTS_FILE).unwrap_or_default();
-    let found = listed(&file, host).map_or_else(|| look_up_addresses(host), Ok)?;
+    let name = host.trim_end_matches('.').to_ascii_lowercase();
+    // Only the name as typed may mean this machine (RFC 6761), never one that a search domain completes.
+    let loopback = vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
+    let found = match listed(&file, host) {
+        Some(found) => found,
+        None if name == "localhost" => loopback,
+        None if name.ends_with(".localhost") => look_up_addresses(host).unwrap_or(loopback),
+        None => look_up_addresses(host)?,
+    };
     Ok(found.iter().map(|ip| SocketAddr::new(*ip, port)).collect())
 }
 

@@ -3,9 +3,9 @@
 //! Members and clients share it, so that they reach every host that etcd's programs reach.
 
 pub mod dns;
+mod exchange;
 pub mod hosts;
 pub mod resolv_conf;
-mod sockets;
 
 use std::io;
 use std::net::SocketAddr;

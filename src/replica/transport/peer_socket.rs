@@ -455,7 +455,7 @@ mod tests {
             assert!(found.iter().all(|address| address.ip().is_loopback()));
             let literal = resolve("::1", 7).await.expect("an address");
             assert_eq!(literal, [SocketAddr::from(([0, 0, 0, 0, 0, 0, 0, 1], 7))]);
-            assert!(resolve("no-such-host.invalid", 7).await.is_err());
+            assert!(resolve("no-such-host.onion.", 7).await.is_err());
         });
     }
 

@@ -314,6 +314,87 @@ func TestSettingsOfHostLookup(t *testing.T) {
 	}
 }
 
+// Goal: a put reaches the cluster that DNS names, and never another one on the same port of 127.0.0.1.
+func TestNamedClusterGetsPut(t *testing.T) {
+	local, named := member.Cluster(t, member.Subject(t), 1)[0], member.Cluster(t, member.Subject(t), 1)[0]
+	address := strings.Replace(local.Address, "127.0.0.1", "127.0.0.3", 1)
+	forward(t, address, named.Address)
+	const server = "nameserver 127.0.0.1\n"
+	for name, c := range map[string]struct {
+		resolvConf, host string
+		// owner is the name of the address record, if that is not the host.
+		owner string
+	}{
+		"search localhost": {resolvConf: server + "search localhost\noptions ndots:5\n", host: "db.corp.test"},
+		"below localhost":  {resolvConf: server, host: "db.localhost"},
+		"below invalid":    {resolvConf: server, host: "db.invalid"},
+		"any IPv4 server":  {resolvConf: "nameserver 0.0.0.0\n", host: "db.corp.test"},
+		"rewrite":          {resolvConf: server, host: "db.corp.test", owner: "db.cluster.local."},
+	} {
+		t.Run(name, func(t *testing.T) {
+			zone{outside: dnsmessage.RCodeNameError, edit: func(r *response) {
+				if r.name == c.host+"." {
+					r.answer(cmp.Or(c.owner, r.name), dnsmessage.TypeA, &dnsmessage.AResource{A: [4]byte{127, 0, 0, 3}})
+				}
+			}}.use(t, c.resolvConf)
+			for _, line := range clients(t, "--endpoints", strings.Replace(address, "127.0.0.3", c.host, 1)) {
+				key, get := name+line[0], slices.Index(line, "get")
+				succeed(t, run(t, slices.Replace(line, get, get+2, "put", key, "value")))
+				for m, want := range map[*member.Member]int64{named: 1, local: 0} {
+					if count := member.Must(connect(t, m).Get(t.Context(), key)).Count; count != want {
+						t.Errorf("%s: %s has %d keys, want %d", line[0], m.Address, count, want)
+					}
+				}
+			}
+		})
+	}
+}
+
+// answer makes the response a success, with the record if the query is for its type.
+func (r *response) answer(owner string, kind dnsmessage.Type, body dnsmessage.ResourceBody) {
+	r.RCode = dnsmessage.RCodeSuccess
+	if r.Questions[0].Type == kind {
+		header := dnsmessage.ResourceHeader{Name: dnsmessage.MustNewName(owner), Class: dnsmessage.ClassINET}
+		r.Answers = []dnsmessage.Resource{{Header: header, Body: body}}
+	}
+}
+
+// forward passes the connections to an address on to a target, until the test ends.
+func forward(t *testing.T, address, target string) {
+	listener := member.Must(net.Listen("tcp", address))
+	t.Cleanup(func() { _ = listener.Close() })
+	pass := func(to, from net.Conn) {
+		_, _ = io.Copy(to, from)
+		_ = to.Close()
+	}
+	go func() {
+		for client, err := listener.Accept(); err == nil; client, err = listener.Accept() {
+			server := member.Must(net.Dial("tcp", target))
+			go pass(server, client)
+			go pass(client, server)
+		}
+	}()
+}
+
+// Goal: unlike etcdctl, kontiki ctl knows localhost without an entry, asks for the target of an alias, and repeats a lost query.
+func TestHostsThatOnlyKontikiFinds(t *testing.T) {
+	m := member.Cluster(t, member.Subject(t), 1)[0]
+	replace(t, "/etc/hosts", "")
+	var queryCount atomic.Int32
+	zone{outside: dnsmessage.RCodeNameError, edit: func(r *response) {
+		switch kind := r.Questions[0].Type; {
+		case r.name == "alias.test.":
+			r.answer(r.name, kind, &dnsmessage.CNAMEResource{CNAME: dnsmessage.MustNewName("db.site.test.")})
+		case r.name == "lossy.test." && kind == dnsmessage.TypeA:
+			r.answer(r.name, kind, &dnsmessage.AResource{A: [4]byte{127, 0, 0, 1}})
+			r.failIf(queryCount.Add(1) == 1, silent)
+		}
+	}}.use(t, "nameserver 127.0.0.1\noptions timeout:60\n")
+	for _, host := range []string{"localhost", "a.localhost", "alias.test", "lossy.test"} {
+		succeed(t, run(t, clients(t, "--endpoints", strings.Replace(m.Address, "127.0.0.1", host, 1))[1]))
+	}
+}
+
 // Goal: certificates may be for a host that is no valid server name of TLS. They are still checked for exactly that host.
 func TestNumericLastLabel(t *testing.T) {
 	useHosts(t, "127.0.0.1 db.1 db.2\n")

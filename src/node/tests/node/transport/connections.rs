@@ -82,7 +82,7 @@ fn moved_and_removed() {
         let mut a = Node::start(A);
         let mut b = Node::start(B);
         let by_name = |node: &Node| vec![format!("http://localhost:{}", node.address.port())];
-        let nowhere = vec!["http://no-such-host.invalid:1".to_owned()];
+        let nowhere = vec!["http://no-such-host.onion.:1".to_owned()];
         b.transport.set_peers(&[(A, nowhere.clone())]);
         a.transport.set_peers(&[(B, by_name(&b))]);
         a.reach(&mut b).await;
