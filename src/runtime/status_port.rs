@@ -43,11 +43,11 @@ pub fn single(value: f64) -> Vec<(String, f64)> {
 pub async fn serve(listener: Listener, status: impl Deref<Target = impl Status> + 'static) {
     // Each connection holds one more reference.
     let status = Rc::new(status);
-    let is_loopback = listener.local_addr().ip().to_canonical().is_loopback();
     let accept = |accepted: Accepted| {
         if Rc::strong_count(&status) <= CONNECTIONS_MAX {
             let status = Rc::clone(&status);
             let task = async move {
+                let is_loopback = accepted.is_on_loopback();
                 let responding = respond(accepted.into_stream(), &**status, is_loopback);
                 // An error concerns only this client.
                 let _ = timeout(REQUEST_TIME_MAX, responding).await;

@@ -163,18 +163,6 @@ pub struct Urls {
     pub advertise_peer: Vec<Url>,
 }
 
-impl Urls {
-    /// Returns whether the JSON gateway listens only on loopback addresses. A Unix socket counts as one.
-    pub(crate) fn is_loopback_only(&self) -> bool {
-        let urls = match self.listen_http.is_empty() {
-            true => &self.listen_client,
-            false => &self.listen_http,
-        };
-        urls.iter()
-            .all(|url| url.socket_address().ip().to_canonical().is_loopback())
-    }
-}
-
 /// Start of the cluster. Ignored by a member that has its data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InitialCluster {

@@ -45,6 +45,7 @@ impl Clients {
             let client = Client {
                 offer,
                 address: Some(accepted.peer_addr()),
+                is_on_loopback: accepted.is_on_loopback(),
                 ..Client::default()
             };
             let tls = tls.clone();

@@ -200,7 +200,6 @@ pub(super) fn edge_config(
         slow_request: config.slow_request.unwrap_or(NEVER),
         origins: allowed(&config.cors),
         hosts: allowed(&config.host_whitelist),
-        is_loopback_only: config.urls.is_loopback_only(),
         is_learner: Arc::default(),
         demand: Arc::new(Demand::new(core_count, prefixes.shard_count())),
         leaders: Arc::default(),

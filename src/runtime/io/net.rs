@@ -323,6 +323,13 @@ impl Accepted {
         self.peer
     }
 
+    /// Returns whether the client has connected to a loopback address or a Unix socket.
+    #[must_use]
+    pub fn is_on_loopback(&self) -> bool {
+        let local = local_address(&self.socket).unwrap_or(THIS_MACHINE);
+        local.ip().to_canonical().is_loopback()
+    }
+
     /// Waits for the first byte, and leaves it in the socket. `None` if the connection ends before.
     pub async fn first_byte(&self) -> Option<u8> {
         let socket = Watched::new(&self.socket);

@@ -81,8 +81,6 @@ pub struct EdgeConfig {
     pub origins: Allowed,
     /// `--host-whitelist`: host names that HTTP/1.1 requests may be meant for.
     pub hosts: Allowed,
-    /// Whether the JSON gateway and the v2 API listen only on loopback addresses and Unix sockets.
-    pub is_loopback_only: bool,
     /// Whether this member is a learner now. Set by the shard's core.
     pub is_learner: Arc<AtomicBool>,
     /// Open watches of all cores. The shard's core reads changes only while there are some.
@@ -138,7 +136,6 @@ impl Default for EdgeConfig {
             slow_request: Duration::from_millis(300),
             origins: Allowed::These(Vec::new()),
             hosts: Allowed::Any,
-            is_loopback_only: false,
             is_learner: Arc::default(),
             demand: Arc::new(Demand::new(1, SHARDS_MAX)),
             leaders: Arc::default(),

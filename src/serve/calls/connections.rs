@@ -18,6 +18,8 @@ use crate::observe::counters::count;
 pub struct Client {
     pub offer: Offer,
     pub address: Option<SocketAddr>,
+    /// Whether the client has connected to a loopback address or a Unix socket.
+    pub is_on_loopback: bool,
     pub has_tls: bool,
     /// Name in the verified certificate of the client, if that counts as a user.
     pub common_name: Option<Arc<str>>,

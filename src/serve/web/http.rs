@@ -390,6 +390,7 @@ pub(crate) fn allowed_origin<'a>(origins: &Allowed, origin: Option<&'a str>) -> 
 /// Returns the rejection of a request for another host, or from a foreign web page. It must precede every effect.
 pub(crate) fn rejection(
     config: &EdgeConfig,
+    is_on_loopback: bool,
     authority: &str,
     origin: Option<&str>,
 ) -> Option<Page> {
@@ -398,8 +399,7 @@ pub(crate) fn rejection(
     }
     let origin = origin.filter(|origin| !config.origins.has(origin))?;
     // With a list of hosts, this host is in it.
-    let may_be_rebound =
-        config.is_loopback_only && config.hosts == Allowed::Any && has_dns_name(authority);
+    let may_be_rebound = is_on_loopback && config.hosts == Allowed::Any && has_dns_name(authority);
     (may_be_rebound || !is_same(origin, authority)).then(|| {
         let body = "This member rejects requests from the web page in the Origin header.\nTo allow that page, add its \
                     origin to --cors.\n";
@@ -559,25 +559,17 @@ mod tests {
     #[test]
     fn foreign_pages() {
         let these = |name: &str| Allowed::These(vec![name.to_owned()]);
-        let local = || EdgeConfig {
-            is_loopback_only: true,
+        let config = |origins, hosts| EdgeConfig {
+            origins,
+            hosts,
             ..EdgeConfig::default()
         };
         let configs = [
-            EdgeConfig::default(),
-            local(),
-            EdgeConfig {
-                origins: these("http://app"),
-                ..local()
-            },
-            EdgeConfig {
-                origins: Allowed::Any,
-                ..local()
-            },
-            EdgeConfig {
-                hosts: these("db"),
-                ..local()
-            },
+            (false, EdgeConfig::default()),
+            (true, EdgeConfig::default()),
+            (true, config(these("http://app"), Allowed::Any)),
+            (true, config(Allowed::Any, Allowed::Any)),
+            (true, config(EdgeConfig::default().origins, these("db"))),
         ];
         for (authority, origin, expected) in [
             ("db:1", None, [200; 5]),
@@ -604,8 +596,10 @@ mod tests {
                 [200, 403, 403, 200, 421],
             ),
         ] {
-            let status =
-                |config| rejection(config, authority, origin).map_or(200, |page| page.status);
+            let status = |(is_on_loopback, config): &(bool, EdgeConfig)| {
+                rejection(config, *is_on_loopback, authority, origin)
+                    .map_or(200, |page| page.status)
+            };
             assert_eq!(configs.each_ref().map(status), expected, "{origin:?}");
         }
     }

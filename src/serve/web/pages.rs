@@ -76,6 +76,7 @@ pub(crate) struct Pages {
     edge: Rc<Edge>,
     offer: Offer,
     address: Option<SocketAddr>,
+    is_on_loopback: bool,
     /// User in the certificate of the client.
     common_name: Option<Arc<str>>,
     shard: ShardClient,
@@ -86,6 +87,7 @@ impl Pages {
         Pages {
             offer: client.offer,
             address: client.address,
+            is_on_loopback: client.is_on_loopback,
             common_name: client.common_name.clone(),
             shard: ShardClient::new(Rc::clone(&edge), Caller::Member),
             edge,
@@ -122,6 +124,12 @@ impl Pages {
             && matches!(self.offer, Offer::Everything | Offer::Http)
     }
 
+    /// Returns the rejection of a request for another host, or from a foreign web page.
+    pub(crate) fn rejection(&self, request: &PageRequest<'_>) -> Option<Page> {
+        let (authority, origin) = (request.authority, request.origin);
+        http::rejection(&self.edge.config, self.is_on_loopback, authority, origin)
+    }
+
     /// Returns the response to a request. `body` is from [`Pages::body_for`].
     pub(crate) async fn answer(
         &self,
@@ -129,7 +137,7 @@ impl Pages {
         mut body: Option<RequestBody>,
     ) -> Reply {
         let config = &self.edge.config;
-        if let Some(page) = http::rejection(config, request.authority, request.origin) {
+        if let Some(page) = self.rejection(request) {
             return page.into();
         }
         if let Some(body) = &mut body {

@@ -109,6 +109,19 @@ fn foreign_pages_are_rejected() {
     }
 }
 
+/// Goal: a listener beyond loopback does not turn off the check of `Host` for connections to loopback.
+#[test]
+fn host_is_checked_beside_other_listeners() {
+    let port = free_port().expect("a port");
+    let flag = format!("--listen-client-http-urls=http://0.0.0.0:{port}");
+    let mut group = Group::prepare("origins-any", 1, &[&flag]);
+    group.start_missing();
+    assert_eq!(http1(port, DELETE, "app.example", FOREIGN, ""), 403);
+    assert_eq!(http2(port, DELETE, "app.example", FOREIGN), 403);
+    let (host, own) = ("localhost:1", "http://localhost:1");
+    assert_eq!(http1(port, DELETE, host, own, ""), 200);
+}
+
 /// Goal: the status port of the TCP gateway, which a continuous backup has too, follows the same rule.
 #[test]
 fn status_port_rejects_foreign_pages() {
@@ -117,7 +130,7 @@ fn status_port_rejects_foreign_pages() {
         .args(["gateway", "start"])
         .arg(format!("--endpoints=127.0.0.1:{endpoint}"))
         .arg(format!("--listen-addr=127.0.0.1:{listened}"))
-        .arg(format!("--metrics-addr=127.0.0.1:{port}"))
+        .arg(format!("--metrics-addr=0.0.0.0:{port}"))
         .stderr(Stdio::null())
         .spawn()
         .expect("the program runs");

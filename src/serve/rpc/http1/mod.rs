@@ -374,7 +374,7 @@ impl Service {
         serving: Serving,
     ) -> Result<http::Response<ResponseBody>, Refusal> {
         let (request, config) = (page_request(head, self.client.address), &self.edge.config);
-        let accepted = match rules::rejection(config, request.authority, request.origin) {
+        let accepted = match self.pages.rejection(&request) {
             Some(page) => Err(page),
             None => upgrade::accept(head, &request, &config.origins),
         };
