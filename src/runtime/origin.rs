@@ -5,11 +5,20 @@
 
 use std::net::IpAddr;
 
+use url::Url;
+
+/// Returns whether two texts name one origin. Case, a default port and a trailing slash do not matter.
+pub fn is_equal(one: &str, other: &str) -> bool {
+    // An origin of another scheme, such as that of a browser extension, equals only its own text.
+    let origin = |text| Url::parse(text).map(|url| url.origin());
+    one.eq_ignore_ascii_case(other) || origin(one).is_ok_and(|one| Ok(one) == origin(other))
+}
+
 /// Returns whether the page of `origin` was loaded from `authority`, the host and port of the request.
 pub fn is_same(origin: &str, authority: &str) -> bool {
-    origin
-        .split_once("://")
-        .is_some_and(|(_, own)| !own.is_empty() && own.eq_ignore_ascii_case(authority))
+    origin.split_once("://").is_some_and(|(scheme, own)| {
+        !own.is_empty() && is_equal(origin, &format!("{scheme}://{authority}"))
+    })
 }
 
 /// Returns whether the host of `authority` comes from DNS. The owner of a page can point such a name at any address.

@@ -33,17 +33,17 @@ pub enum Allowed {
     /// All.
     #[default]
     Any,
-    /// These, compared exactly.
+    /// Only these.
     These(Vec<String>),
 }
 
 impl Allowed {
-    /// Whether `name` is among them.
+    /// Returns whether `matches` holds for an allowed name.
     #[must_use]
-    pub fn has(&self, name: &str) -> bool {
+    pub fn has(&self, matches: impl Fn(&str) -> bool) -> bool {
         match self {
             Allowed::Any => true,
-            Allowed::These(these) => these.iter().any(|this| this == name),
+            Allowed::These(these) => these.iter().any(|this| matches(this)),
         }
     }
 }

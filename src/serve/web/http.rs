@@ -8,7 +8,7 @@ use kontiki_engine::keyspace::request::{KeyRange, RangeRequest};
 use kontiki_engine::shard::event::{Alarm, AlarmKind, Status as ShardStatus};
 use kontiki_etcd::api::status::Status;
 use kontiki_etcd::api::version;
-use kontiki_runtime::origin::{has_dns_name, host_of, is_same};
+use kontiki_runtime::origin::{has_dns_name, host_of, is_equal, is_same};
 
 use crate::calls::config::{Allowed, EdgeConfig};
 
@@ -383,7 +383,7 @@ pub(crate) fn checks_page(results: &[(Check, Option<String>)], verbose: bool) ->
 pub(crate) fn allowed_origin<'a>(origins: &Allowed, origin: Option<&'a str>) -> Option<&'a str> {
     match origins {
         Allowed::Any => Some("*"),
-        Allowed::These(_) => origin.filter(|origin| origins.has(origin)),
+        Allowed::These(_) => origin.filter(|origin| origins.has(|listed| is_equal(listed, origin))),
     }
 }
 
@@ -397,7 +397,7 @@ pub(crate) fn rejection(
     if let Some(page) = misdirected(&config.hosts, authority) {
         return Some(page);
     }
-    let origin = origin.filter(|origin| !config.origins.has(origin))?;
+    let origin = origin.filter(|origin| !config.origins.has(|listed| is_equal(listed, origin)))?;
     // With a list of hosts, this host is in it.
     let may_be_rebound = is_on_loopback && config.hosts == Allowed::Any && has_dns_name(authority);
     (may_be_rebound || !is_same(origin, authority)).then(|| {
@@ -411,7 +411,7 @@ pub(crate) fn rejection(
 /// browser here under a name of its own.
 fn misdirected(hosts: &Allowed, authority: &str) -> Option<Page> {
     let host = host_of(authority);
-    (!hosts.has(host)).then(|| {
+    (!hosts.has(|listed| listed == host)).then(|| {
         let body = format!(
             "The host {host:?} is not one that this member answers for.\nUse a host name of its list, or add \
              this one to it with --host-whitelist.\n"

@@ -109,6 +109,32 @@ fn foreign_pages_are_rejected() {
     }
 }
 
+/// Goal: origins are compared by scheme, host and port, however `--cors` and `Host` spell them.
+#[test]
+fn spelling_of_origins() {
+    let flag =
+        "--cors=https://ui.test:443,HTTP://Two.test/,http://three.test:8080,moz-extension://a";
+    let mut group = Group::prepare("origins-spelt", 1, &[flag]);
+    group.start_missing();
+    let port = group.options[0].client_port;
+    for (origin, expected) in [
+        ("https://ui.test", 200),
+        ("https://ui.test:443", 200),
+        ("http://two.test", 200),
+        ("moz-extension://a", 200),
+        ("http://localhost", 200),
+        ("https://localhost", 403),
+        ("http://ui.test", 403),
+        ("http://ui.test:443", 403),
+        ("https://ui.test:8443", 403),
+        ("http://three.test", 403),
+        ("moz-extension://b", 403),
+    ] {
+        let status = http1(port, DELETE, "localhost:80", origin, "");
+        assert_eq!(status, expected, "{origin}");
+    }
+}
+
 /// Goal: a listener beyond loopback does not turn off the check of `Host` for connections to loopback.
 #[test]
 fn host_is_checked_beside_other_listeners() {
