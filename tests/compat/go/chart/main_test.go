@@ -68,6 +68,7 @@ func TestChart(t *testing.T) {
 		"SeparatesPorts":         separatesPorts,
 		"FollowsUpgrades":        followsUpgrades,
 		"GeneratesPassword":      generatesPassword,
+		"KeepsChangedPassword":   keepsChangedPassword,
 		"KeepsOpenDataOpen":      keepsOpenDataOpen,
 		"Scales":                 scales,
 		"RejoinsAndUpdates":      rejoinsAndUpdates,

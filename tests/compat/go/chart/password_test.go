@@ -3,6 +3,8 @@
 package chart
 
 import (
+	"fmt"
+	"os"
 	"os/exec"
 	"regexp"
 	"strings"
@@ -83,6 +85,45 @@ func generatesPassword(t *testing.T, k *kubernetes) {
 	r.stop(syscall.SIGKILL, 0, 1)
 	r.start(0, 1)
 	member.Await(t, r.putAnonymously)
+}
+
+// Goal: a password that the operator has put into the Secret outlasts upgrades, rollbacks and an uninstallation. That also
+// holds on the way from and to 0.5.0, whose revisions list the Secret, and if the Secret has lost its annotations.
+func keepsChangedPassword(t *testing.T, k *kubernetes) {
+	released := t.TempDir()
+	check(t, os.CopyFS(released, os.DirFS(chartPath)))
+	run(t, "cp", "testdata/root-password-0.5.0.yaml", released+"/templates/root-password.yaml")
+	const keep = "{helm.sh/resource-policy: keep}"
+	for name, c := range map[string]struct{ chart, annotations, revision string }{
+		"NewAnnotated":      {chartPath, keep, "1"},
+		"NewBare":           {chartPath, "{}", "1"},
+		"ReleasedAnnotated": {released, keep, "2"},
+		"ReleasedBare":      {released, "{}", "2"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := &release{kubernetes: k, t: t, namespace: k.namespace(t)}
+			helm := func(arguments ...string) {
+				t.Helper()
+				_, err := r.helm(append(arguments, "--namespace", r.namespace)...)
+				check(t, err)
+				if r.password != "" && r.generatedPassword() != r.password {
+					t.Fatalf("helm %s has replaced the password", arguments[0])
+				}
+			}
+			helm("install", "db", c.chart, "--set="+image)
+			for _, letter := range []string{"a", "b"} {
+				r.password = strings.Repeat(letter, 32)
+				check(t, r.call("PUT", "/api/v1/namespaces/"+r.namespace+"/secrets/"+generatedSecret, fmt.Sprintf(
+					"{metadata: {name: %s, annotations: %s}, stringData: {password: %s}}", generatedSecret, c.annotations, r.password), nil))
+				helm("upgrade", "db", chartPath, "--reuse-values")
+			}
+			helm("rollback", "db", c.revision)
+			helm("upgrade", "db", released, "--reuse-values", "--take-ownership")
+			helm("upgrade", "db", chartPath, "--reuse-values")
+			helm("uninstall", "db")
+			helm("install", "db", chartPath, "--set="+image)
+		})
+	}
 }
 
 // Goal: data without authentication stays open after an upgrade, a new installation and a restore, and its backups work. So

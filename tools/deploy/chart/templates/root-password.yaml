@@ -1,13 +1,20 @@
-{{- with include "kontiki.generatedRootSecret" . }}
+{{- /*
+A hook is no part of a revision, so a rollback or an uninstallation leaves the Secret alone.
+An upgrade deletes a Secret that the last revision lists, as those of 0.5.0 do, unless it has the policy `keep`. So a Secret
+that has lost this annotation is created again, with its data.
+*/}}
+{{- with $name := include "kontiki.generatedRootSecret" . }}
+{{- $old := lookup "v1" "Secret" $.Release.Namespace $name }}
+{{- if ne (dig "metadata" "annotations" "helm.sh/resource-policy" "" $old) "keep" }}
 apiVersion: v1
 kind: Secret
 metadata:
-  name: {{ . }}
+  name: {{ $name }}
   labels:
     {{- include "kontiki.labels" $ | nindent 4 }}
   annotations:
-    # Volumes and backups outlast the release, and need this password.
+    helm.sh/hook: pre-install,pre-upgrade
     helm.sh/resource-policy: keep
-data:
-  password: {{ lookup "v1" "Secret" $.Release.Namespace . | dig "data" "password" (randAlphaNum 32 | b64enc) | quote }}
+data: {{ $old.data | default (dict "password" (randAlphaNum 32 | b64enc)) | toJson }}
+{{- end }}
 {{- end }}
