@@ -35,6 +35,7 @@ kinds! {
     Tick,
     LogIdle,
     LogDamaged,
+    SegmentLost,
     CheckpointDamaged,
     CheckpointBlock,
     CheckpointDurable,

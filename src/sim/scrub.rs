@@ -81,7 +81,12 @@ impl Cluster {
             }
             self.statistics.scrub_findings += 1;
             self.line(number, What::Says("scrub finds a damaged segment"));
-            self.hand_in(number, Event::LogDamaged)?;
+            // A truncated segment is as unusable, but raises no alarm.
+            let event = match self.dice.below(3) {
+                0 => Event::SegmentLost,
+                _ => Event::LogDamaged,
+            };
+            self.hand_in(number, event)?;
         }
         if let Some((index, _)) = spoiled {
             self.statistics.scrub_findings += 1;
