@@ -4,6 +4,7 @@
 //! rebuilt. The command holds the lock of the data directory, so it runs while the member is stopped. It reports every
 //! loss and records it beside the log. It refuses a cut that would open protected data.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use kontiki_datadir::cut::{cut_log, record_cut, set_checkpoints_aside};
@@ -49,7 +50,19 @@ impl Member {
                     let said = self.cut(base, loss)?;
                     let _ = writeln!(lines, "{said}");
                 }
-                None => return self.conclude(lines),
+                None => {
+                    let state = found.state.map(|state| state.whole);
+                    let own = BTreeSet::from([self.identity.member]);
+                    let alone = state.filter(|state| state.membership().voters == own);
+                    // The only voter elects itself, though it may have learners, and its start may have made the cut.
+                    if let Some(last) = alone.map(|state| state.position())
+                        && self.known.rebuild.is_some()
+                        && !self.known.incarnations.is_empty()
+                    {
+                        self.check_access_after_cut(last.index.next())?;
+                    }
+                    return self.conclude(lines);
+                }
             }
         }
         Err(AcceptCutError::Endless(lines))

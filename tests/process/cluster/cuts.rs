@@ -95,6 +95,25 @@ fn single_member() {
     }
 }
 
+/// Goal: a learner does not count as a peer that could restore the users.
+#[test]
+fn only_voter() {
+    let mut group = Group::prepare("cut-of-voter", 1, &["--bcrypt-cost=4"]);
+    group.start_missing();
+    group.add("learner", true).expect("a learner");
+    group.start_missing();
+    wait_for(|| group.ctl(1, "get k --consistency=s"));
+    run(&group, 0, "put k damaged, user add root:pw, auth enable");
+    group.kill(1);
+    stop(&mut group, 0);
+    damage(&group, 0);
+    for _ in 0..2 {
+        let (code, said) = offline(&group, 0, &CUT);
+        assert!(code == Some(1) && said.contains(WAY_ON), "{said}");
+    }
+    assert_salvage_is_protected(&group, 0);
+}
+
 /// Goal: one of two members may accept such a cut, also after its start has made it. Until it has the users from its
 /// leader, it founds no new cluster, and a salvage finds them in the discarded files.
 #[test]
