@@ -49,11 +49,9 @@ pub(crate) struct UserChange {
     pub(crate) timeline: i64,
     pub(crate) after_ms: i64,
     pub(crate) seen_ms: i64,
-    /// Version at the end of the period. `None` if it is unknown.
+    /// Version at the end of the period. `None` if it is unknown, as when the source has rejected the follower's
+    /// credentials and has run on without a backup.
     pub(crate) users: Option<Users>,
-    /// Whether the source has rejected the follower's credentials, and has run on without a backup.
-    #[serde(default)]
-    pub(crate) is_lockout: bool,
 }
 
 impl Index {

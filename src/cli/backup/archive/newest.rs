@@ -163,14 +163,17 @@ impl Newest<'_> {
         (self.change.is_some() || self.later_count() > 0).then_some(self.checked_ms)
     }
 
-    /// Returns whether a restore may take this point only with `--accept-earlier-users`.
-    pub(super) fn is_locked_out(&self) -> bool {
-        self.change.is_some_and(|change| change.is_lockout)
+    /// Returns whether a restore may take this point only with `--accept-earlier-users`: the later users are unknown, or
+    /// they protect values that the point would leave open.
+    pub(super) fn is_unsafe(&self) -> bool {
+        let opens = |later: Users| later.is_enabled && !self.has_auth;
+        self.change
+            .is_some_and(|change| change.users.is_none_or(opens))
     }
 
     /// Fails if a restore without flags must not take this point.
     pub(super) fn check(&self, timeline: i64) -> Result<()> {
-        let last_known = if self.is_locked_out() {
+        let last_known = if self.is_unsafe() {
             String::new()
         } else if self
             .ends

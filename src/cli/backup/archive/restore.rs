@@ -371,7 +371,7 @@ impl PointFlags {
         if !is_named && !self.to_revision.is_empty() {
             return Ok(None);
         }
-        if !self.accept_earlier_users && (!is_named || newest.is_locked_out()) {
+        if !self.accept_earlier_users && (!is_named || newest.is_unsafe()) {
             newest.check(base.replay.timeline)?;
         }
         Ok(Some(newest))

@@ -191,7 +191,6 @@ impl UserWatch {
             seen_ms,
             // A lower version is that of another history.
             users: users.filter(|_| users > state.users),
-            is_lockout: users.is_none(),
         }
     }
 

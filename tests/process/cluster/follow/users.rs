@@ -122,6 +122,24 @@ fn a_check_reveals_auth_enable() {
     assert_eq!(as_root(&copy, "get a"), "a\nsecret\n");
 }
 
+/// Goal: if root is as new as `auth enable`, no point has its password. A restore is then open only on request.
+#[test]
+fn a_check_reveals_a_new_root() {
+    let source = single("new-root", &["--bcrypt-cost=4"]);
+    Follower::start(&source, &[])
+        .expect("saved a snapshot")
+        .stop();
+    ctl(&source, &ENABLE_AUTH);
+    let follower = Follower::of(&source, &[&without(&source, [FILTER, SNAPSHOT]), ROOT]);
+    as_root(&source, "put a secret");
+    eventually(|| stored(&source, 0) == 2);
+    drop(follower);
+    for flags in ["--name=default", "--to-revision=1", "--verify"] {
+        check_refused(&source, flags, "with authentication off");
+    }
+    ctl(&restored(&source, "--accept-earlier-users"), &["get a"]);
+}
+
 /// Goal: a cluster dies under writes, also right after `auth enable`. A plain restore has every stored write, and
 /// none of the protected ones is open.
 #[test]
