@@ -33,6 +33,10 @@ const PAGES_MAX: usize = 500;
 const PAGE_KEYS: i64 = 8;
 /// Longest wait for a response, before the capture checks for a signal.
 const WAIT_MAX: Duration = Duration::from_millis(500);
+/// Time within which the watch must reach a revision of the member. etcd keeps the backlog of a watch in its memory.
+const LAG_MAX: Duration = Duration::from_secs(5);
+/// Time between two readings of the member's revisions, which measure the lag.
+const LAG_INTERVAL: Duration = Duration::from_secs(1);
 /// Rows of Kontiki's list of busy prefixes.
 const BUSY_ROWS: u32 = 1_000;
 
@@ -60,8 +64,11 @@ struct Capture<'a> {
     survey: Survey,
     access: Access,
     spans: Vec<Span>,
-    /// After the observation: the last revision of each span, and whether the watch has reached it.
-    ends: Vec<(i64, bool)>,
+    /// For each span: the revision that the watch has reached, and after the observation the last one that counts.
+    reached: Vec<i64>,
+    ends: Vec<i64>,
+    /// Time of the last event.
+    heard: Instant,
     prefixes: Prefixes,
     totals: Totals,
     /// Reasons why the file is partial.
@@ -79,6 +86,7 @@ pub(crate) fn run(spec: &Spec, stop: &AtomicBool) -> Result<(), Failure> {
     let spans = spans(&spec.prefix, shards.iter().map(|shard| &*shard.prefix));
     note(format_args!(
         "Target: {survey}\n  It only reads, and adds this load for {:?}:\n  - one watch of all keys{}, which gets each written value and its previous one\n  \
+         - one reading of the revisions each second, to end the watch if it lags by {LAG_MAX:?}\n  \
          - at most {} reads of {PAGE_KEYS} keys, one at a time. For each, etcd counts all following keys\n  \
          - one list of the leases, and two readings of each member's metrics",
         spec.duration,
@@ -94,8 +102,10 @@ pub(crate) fn run(spec: &Spec, stop: &AtomicBool) -> Result<(), Failure> {
         spec,
         survey,
         access,
+        reached: vec![0; spans.len()],
         spans,
         ends: Vec::new(),
+        heard: Instant::now(),
         prefixes,
         totals,
         gaps: Vec::new(),
@@ -174,7 +184,7 @@ impl Capture<'_> {
         let before = self.metrics();
         let began = Instant::now();
         let watched = access.with_client(&endpoint, CALL_TIME_MAX, |client| {
-            self.watch(client, before, stop)
+            self.watch(client, &before, stop)
         });
         match watched {
             Ok(None) => {}
@@ -224,38 +234,32 @@ impl Capture<'_> {
     fn watch(
         &mut self,
         client: &mut Client,
-        before: Vec<Option<Metrics>>,
+        before: &[Option<Metrics>],
         stop: &AtomicBool,
     ) -> Result<Option<String>, CallError> {
         client.stream(WATCH, &[("hasleader", "true")])?;
         for (first, end) in &self.spans {
             client.send(&messages::watch(first, end, true), false)?;
         }
+        // Another connection, so that its responses do not wait behind the events.
+        let mut reader = client.fork();
         let began = Instant::now();
-        let (mut ended, mut heard) = (Ok(None), began);
-        while matches!(ended, Ok(None))
-            && let Some(left) = self.spec.duration.checked_sub(began.elapsed())
-        {
-            if stop.load(Ordering::Relaxed) {
-                self.gaps.push("interrupted".into());
-                break;
-            }
-            let bytes = self.totals.own_bytes;
-            ended = self.receive(client, left.min(WAIT_MAX));
-            if self.totals.own_bytes > bytes {
-                heard = Instant::now();
-            }
+        self.heard = began;
+        let ended = self.follow(client, &mut reader, stop);
+        if !matches!(ended, Ok(None)) {
+            // Frees the member's backlog at once.
+            client.disconnect();
         }
         if self.totals.watch_count == 0 {
             return Ok(ended?.or(Some("the member has not created the watch".into())));
         }
         self.totals.seconds = began.elapsed().as_secs_f64();
-        let revisions = self.revisions();
-        if revisions.is_err() && heard > began {
+        let revisions = self.revisions(&mut reader, false);
+        if revisions.is_err() && self.heard > began {
             // The member may have been silent since its last event.
-            self.totals.seconds = (heard - began).as_secs_f64();
+            self.totals.seconds = (self.heard - began).as_secs_f64();
         }
-        self.add_metrics(&before);
+        self.add_metrics(before);
         if let Some(why) = ended? {
             return Ok(Some(why));
         }
@@ -264,13 +268,55 @@ impl Capture<'_> {
                 "the watched member has lost its leader or its connection".into(),
             ));
         };
-        self.ends = Vec::from_iter(revisions.into_iter().map(|revision| (revision, false)));
-        let (due, mut next_request) = (Instant::now() + CALL_TIME_MAX, Instant::now());
-        while self.ends.iter().any(|(_, is_reached)| !is_reached) {
-            if Instant::now() > due {
-                return Ok(Some(
-                    "the watch has lagged; capture nearer to the cluster".into(),
-                ));
+        self.ends.clone_from(&revisions);
+        self.catch_up(client, &revisions)
+    }
+
+    /// Receives events until the end of `--duration`, and measures the lag. Returns the reason if the watch ends early.
+    fn follow(
+        &mut self,
+        client: &mut Client,
+        reader: &mut Client,
+        stop: &AtomicBool,
+    ) -> Result<Option<String>, CallError> {
+        let began = Instant::now();
+        let mut measured = began;
+        while let Some(left) = self.spec.duration.checked_sub(began.elapsed()) {
+            if stop.load(Ordering::Relaxed) {
+                self.gaps.push("interrupted".into());
+                break;
+            }
+            let ended = if measured.elapsed() < LAG_INTERVAL {
+                self.receive(client, left.min(WAIT_MAX))?
+            } else {
+                let revisions = self.revisions(reader, true)?;
+                measured = Instant::now();
+                self.catch_up(client, &revisions)?
+            };
+            if ended.is_some() {
+                return Ok(ended);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Receives events until the watch has reached the `revisions` of the spans. Returns the reason if it does not in time.
+    fn catch_up(
+        &mut self,
+        client: &mut Client,
+        revisions: &[i64],
+    ) -> Result<Option<String>, CallError> {
+        let (began, mut next_request) = (Instant::now(), Instant::now());
+        while self
+            .reached
+            .iter()
+            .zip(revisions)
+            .any(|(reached, revision)| reached < revision)
+        {
+            if began.elapsed() > LAG_MAX {
+                return Ok(Some(format!(
+                    "the watch has lagged by over {LAG_MAX:?}, so writes are missing; capture nearer to the cluster, or add --prefix"
+                )));
             }
             // etcd drops this request while the watch lags.
             if Instant::now() >= next_request {
@@ -311,9 +357,9 @@ impl Capture<'_> {
         // A progress notification for all watches has the id -1.
         let span = usize::try_from(response.watch_id).ok();
         let revision_of = |event: &Event| event.kv.as_ref().map_or(0, |pair| pair.mod_revision);
-        let (end, _) = *span
+        let end = *span
             .and_then(|span| self.ends.get(span))
-            .unwrap_or(&(i64::MAX, false));
+            .unwrap_or(&i64::MAX);
         for event in response
             .events
             .iter()
@@ -321,34 +367,39 @@ impl Capture<'_> {
         {
             self.prefixes.add_event(event);
             self.totals.own_bytes += event.encoded_len() as f64;
+            self.heard = Instant::now();
+        }
+        if response.events.is_empty() {
+            self.totals.own_bytes += response.encoded_len() as f64;
         }
         let seen = response
             .events
             .last()
             .map_or(response.header.unwrap_or_default().revision, revision_of);
-        for (index, (end, is_reached)) in self.ends.iter_mut().enumerate() {
-            *is_reached |=
-                !response.created && span.is_none_or(|span| span == index) && seen >= *end;
+        for (index, reached) in self.reached.iter_mut().enumerate() {
+            if span.is_none_or(|span| span == index) {
+                *reached = seen.max(*reached);
+            }
         }
         Ok(None)
     }
 
-    /// Returns the current revision of each span.
-    fn revisions(&self) -> Result<Vec<i64>, Failure> {
-        Ok(self
-            .access
-            .with_client(&self.survey.up[0].endpoint, CALL_TIME_MAX, |client| {
-                let revision = |(first, _): &Span| {
-                    let mut read = messages::range(first, &[], false);
-                    read.count_only = true;
-                    Ok(client
-                        .call_path::<RangeResponse>(RANGE, &read)?
-                        .header
-                        .unwrap_or_default()
-                        .revision)
-                };
-                self.spans.iter().map(revision).collect()
-            })?)
+    /// Returns the current revision of each span. A `serializable` read also succeeds during an election.
+    fn revisions(
+        &mut self,
+        reader: &mut Client,
+        serializable: bool,
+    ) -> Result<Vec<i64>, CallError> {
+        let mut revisions = Vec::new();
+        for (first, _) in &self.spans {
+            let mut read = messages::range(first, &[], serializable);
+            read.count_only = true;
+            let response: RangeResponse = reader.call_path(RANGE, &read)?;
+            self.totals.own_reads += 1.0;
+            self.totals.own_bytes += response.encoded_len() as f64;
+            revisions.push(response.header.unwrap_or_default().revision);
+        }
+        Ok(revisions)
     }
 
     fn metrics(&self) -> Vec<Option<Metrics>> {

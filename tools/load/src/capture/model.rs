@@ -20,8 +20,9 @@ const RANKS_MAX: u64 = 200_000;
 #[derive(Default)]
 pub(super) struct Totals {
     pub(super) seconds: f64,
-    /// Watchers of the capture itself, and the bytes that they have received.
+    /// Watchers and reads of the capture itself, and the bytes that they have received.
     pub(super) watch_count: u64,
+    pub(super) own_reads: f64,
     pub(super) own_bytes: f64,
     /// `None` if the user may not list them.
     pub(super) lease_count: Option<u64>,
@@ -113,10 +114,7 @@ pub(super) fn file(prefixes: &Prefixes, totals: &Totals, whole: bool) -> Option<
         false if sum(&events) > 0.0 => events(seen),
         false => seen.key_count as f64,
     };
-    let (interest_sum, reads) = (
-        sum(&interest),
-        (totals.reads - totals.watch_count as f64).max(0.0),
-    );
+    let (interest_sum, reads) = (sum(&interest), (totals.reads - totals.own_reads).max(0.0));
     let share = |seen: &Seen| ratio(interest(seen), interest_sum);
     let range_keys = |seen: &Seen| seen.key_count.clamp(1, RANGE_KEYS);
     // Bytes that single values do not explain were previous values, or lists.

@@ -1,8 +1,11 @@
 //! Workload files: their runs, and their capture from Kontiki and from etcd.
 
+use std::io::{Read as _, copy};
+use std::net::{SocketAddr, TcpStream};
 use std::process::Child;
+use std::thread::spawn;
 
-use kontiki_harness::server::{etcd_program, kontiki_program};
+use kontiki_harness::server::{etcd_program, free_listener, kontiki_program};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::hosts::started;
@@ -187,6 +190,41 @@ fn captures_a_running_workload() {
         );
         std::fs::write(cluster.members.home().join("w.yaml"), &file).expect("written");
         cluster.measure("run w.yaml --total 100");
+    }
+}
+
+/// Starts a proxy that passes only the first `bytes_max` of the responses on each connection. Returns its address.
+fn stalling_proxy(member: SocketAddr, bytes_max: u64) -> SocketAddr {
+    let listener = free_listener().expect("a port");
+    let address = listener.local_addr().expect("bound");
+    spawn(move || {
+        for client in listener.incoming().flatten() {
+            let server = TcpStream::connect(member).expect("a connection");
+            let [mut from, mut to] = [&client, &server].map(|it| it.try_clone().expect("a socket"));
+            spawn(move || copy(&mut from, &mut to));
+            spawn(move || {
+                if copy(&mut server.take(bytes_max), &mut &client).is_ok_and(|it| it < bytes_max) {
+                    let _is_closed_already = client.shutdown(std::net::Shutdown::Write);
+                }
+            });
+        }
+    });
+    address
+}
+
+/// Goal: a capture whose watch lags ends by itself as partial, so that the member keeps no backlog for it.
+#[test]
+fn lagging_captures_end() {
+    for program in [kontiki_program(), etcd_program()] {
+        let cluster = Cluster::start_program(&program, 1, false, &[]);
+        let proxy = stalling_proxy(cluster.members.addresses()[0], 1_000_000);
+        let line = format!("capture --duration 24h --endpoints {proxy}");
+        let (capture, _lines) = started(&mut cluster.load(&line), "Watching");
+        cluster.measure("put --total 20 --value-size 100000 --in-flight 1");
+        let output = capture.wait_with_output().expect("it ends");
+        assert_eq!(output.status.code(), Some(1));
+        let file = String::from_utf8_lossy(&output.stdout);
+        contains(&file, "# PARTIAL: the watch has lagged");
     }
 }
 
