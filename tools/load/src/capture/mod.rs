@@ -1,9 +1,10 @@
 //! `kontiki-load capture`: observes a cluster, and prints its workload as a file.
 //!
-//! Must never write to the cluster, nor print a value or a whole key. A watch gives the writes of each prefix. Reads,
+//! Must never write to the cluster, nor print a value or a record's name. A watch gives the writes of each prefix. Reads,
 //! watchers and leases come from the members' metrics, which know no prefixes, so `model` has to guess.
 
 mod model;
+mod names;
 mod prefixes;
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,6 +20,7 @@ use kontiki_harness::messages::{
 use prost::Message as _;
 
 use self::model::Totals;
+use self::names::{Named, SHARING_KEYS_MIN};
 use self::prefixes::Prefixes;
 use crate::connect::ConnectFlags;
 use crate::flags::{Failure, at_least, duration, within};
@@ -30,7 +32,7 @@ use crate::workload::messages::{self, prefix_end};
 const CALL_TIME_MAX: Duration = Duration::from_secs(15);
 /// Limits of the sample of keys: reads for each span, and keys in each read.
 const PAGES_MAX: usize = 500;
-const PAGE_KEYS: i64 = 8;
+const PAGE_KEYS: i64 = SHARING_KEYS_MIN as i64;
 /// Longest wait for a response, before the capture checks for a signal.
 const WAIT_MAX: Duration = Duration::from_millis(500);
 /// Time within which the watch must reach a revision of the member. etcd keeps the backlog of a watch in its memory.
@@ -46,7 +48,7 @@ pub(crate) struct Spec {
     /// Time of the observation.
     #[arg(long, value_parser = duration, default_value = "1m")]
     duration: Duration,
-    /// Parts of a key that the file shows: 2 keeps /registry/pods/ of /registry/pods/default/web.
+    /// Parts of a key that the file shows at most: 2 keeps /registry/pods/ of /registry/pods/default/web.
     #[arg(long, default_value_t = 2)]
     depth: usize,
     /// Observes only the keys with this prefix. Reads and leases still count for the whole cluster, and watchers are unknown.
@@ -118,12 +120,13 @@ pub(crate) fn run(spec: &Spec, stop: &AtomicBool) -> Result<(), Failure> {
     observed.map_err(|error| format!("cannot capture: {}; {remedy}", shown(&error.to_string())))?;
 
     let (mut gaps, totals) = (capture.gaps, &capture.totals);
-    if capture.prefixes.has_overflowed {
+    let named = Named::new(capture.prefixes.all);
+    if capture.prefixes.has_overflowed || named.has_overflowed {
         gaps.push(
             "the prefixes beyond the limit count as (other); lower --depth, or add --prefix".into(),
         );
     }
-    let Some(file) = model::file(&capture.prefixes, totals, spec.prefix.is_empty()) else {
+    let Some(file) = model::file(&named.all, totals, spec.prefix.is_empty()) else {
         gaps.push("no operation was observed; lengthen --duration, or check --prefix".into());
         return Err(gaps.join("; ").into());
     };

@@ -1,8 +1,10 @@
 //! The workload that explains the observed sums. Pure.
 
+use std::collections::BTreeMap;
+
 use kontiki_client::metrics::label;
 
-use super::prefixes::{Prefixes, Seen};
+use super::prefixes::Seen;
 use crate::wire::Metrics;
 use crate::workload::file::{self, COUNT_MAX, KEY_BYTES_MAX, KEYS_MAX};
 use crate::workload::{COMPRESSION_MAX, KeyOrder, Kind, PrefixLoad, ValueSpec};
@@ -69,11 +71,15 @@ impl Totals {
 
 /// Returns the text of the file; `None` if it has no operation. Unless the prefixes are `whole`, they cannot explain the
 /// events and bytes of the cluster.
-pub(super) fn file(prefixes: &Prefixes, totals: &Totals, whole: bool) -> Option<String> {
+pub(super) fn file(
+    prefixes: &BTreeMap<String, Seen>,
+    totals: &Totals,
+    whole: bool,
+) -> Option<String> {
     let is_used = |(_, seen): &(_, &Seen)| {
-        prefixes.all.len() == 1 || seen.stored.count + seen.written.count + seen.deletions > 0.0
+        prefixes.len() == 1 || seen.stored.count + seen.written.count + seen.deletions > 0.0
     };
-    let (names, all): (Vec<_>, Vec<_>) = prefixes.all.iter().filter(is_used).unzip();
+    let (names, all): (Vec<_>, Vec<_>) = prefixes.iter().filter(is_used).unzip();
     let sum = |of: &dyn Fn(&Seen) -> f64| all.iter().map(|seen| of(seen)).sum::<f64>();
     let events = |seen: &Seen| seen.written.count + seen.deletions;
     let pair_bytes = |seen: &Seen| {
@@ -139,7 +145,7 @@ pub(super) fn file(prefixes: &Prefixes, totals: &Totals, whole: bool) -> Option<
         .enumerate()
         .max_by_key(|(_, seen)| seen.leased)
         .map(|(index, _)| index);
-    let load = |(index, (prefix, seen)): (usize, (&Vec<u8>, &Seen))| {
+    let load = |(index, (prefix, seen)): (usize, (&String, &Seen))| {
         let mut load = keys_and_values(prefix, seen);
         let updates = seen.written.count - seen.creations;
         load.mix = vec![
@@ -209,13 +215,9 @@ pub(super) fn file(prefixes: &Prefixes, totals: &Totals, whole: bool) -> Option<
     }))
 }
 
-fn keys_and_values(prefix: &[u8], seen: &Seen) -> PrefixLoad {
+fn keys_and_values(prefix: &str, seen: &Seen) -> PrefixLoad {
     let mut load = file::default_load();
-    load.name = match str::from_utf8(prefix).map(kontiki_client::shown) {
-        Ok(name) if name.is_empty() => "(other)".to_owned(),
-        Ok(name) if name.as_bytes() == prefix => name,
-        _ => prefix.escape_ascii().to_string(),
-    };
+    prefix.clone_into(&mut load.name);
     let sizes = if seen.written.count > 0.0 {
         &seen.written
     } else {

@@ -5,6 +5,8 @@ use std::net::{SocketAddr, TcpStream};
 use std::process::Child;
 use std::thread::spawn;
 
+use kontiki_harness::client::{Client, block_on};
+use kontiki_harness::messages::{PutRequest, RequestOp, TXN, TxnRequest, TxnResponse, request_op};
 use kontiki_harness::server::{etcd_program, free_listener, kontiki_program};
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -193,6 +195,77 @@ fn captures_a_running_workload() {
     }
 }
 
+/// Goal: a capture shows no part that belongs to one record, counts such keys for their parent, and numbers a busy one.
+#[test]
+fn captures_name_no_record() {
+    let cluster = Cluster::start(1);
+    let mut random = fastrand::Rng::with_seed(1);
+    let mut keys = Vec::new();
+    for _ in 0..5_000 {
+        keys.push(format!("/sessions/{:032x}/user", random.u128(..)));
+    }
+    for _ in 0..20 {
+        // Some of these tokens read like words.
+        let token = String::from_iter((0..24).map(|_| random.lowercase()));
+        keys.extend((0..10).map(|field| format!("/tokens/{token}/{field}")));
+    }
+    for name in ["ann", "bob", "eve"] {
+        keys.extend((0..10).map(|field| format!("users/{name}@corp.test/{field}")));
+        keys.extend((0..3).map(|field| format!("/teams/{name}/{field}")));
+    }
+    keys.extend((0..10).map(|pod| format!("/usual/pods/{pod}")));
+    let put = |keys: &[String]| {
+        block_on(async {
+            let client = Client::connect(cluster.members.addresses()[0])
+                .await
+                .expect("a connection");
+            for keys in keys.chunks(100) {
+                let put = |key: &String| RequestOp {
+                    request: Some(request_op::Request::RequestPut(PutRequest {
+                        key: key.clone().into(),
+                        ..PutRequest::default()
+                    })),
+                };
+                let txn = TxnRequest {
+                    success: keys.iter().map(put).collect(),
+                    ..TxnRequest::default()
+                };
+                client
+                    .call::<TxnResponse>(TXN, &txn)
+                    .await
+                    .expect("written");
+            }
+        });
+    };
+    put(&keys);
+    let (capture, _lines) = started(&mut cluster.load("capture --duration 10m"), "Watching");
+    put(&keys[..100]);
+    for _ in 0..30 {
+        put(&keys[100..101]);
+    }
+    let file = interrupt(capture);
+    let names = file
+        .lines()
+        .filter_map(|line| line.strip_prefix("  - prefix: "));
+    let found = Vec::from_iter(
+        names
+            .map(|name| name.trim_matches('"'))
+            .map(|name| (name, figure(&file, name, "keys"))),
+    );
+    let expected = [
+        ("/sessions/", 5_000.0),
+        ("/sessions/(1)", 1.0),
+        ("/teams/", 9.0),
+        ("/tokens/", 200.0),
+        ("/usual/pods/", 10.0),
+        ("users/", 30.0),
+    ];
+    assert_eq!(found, expected, "{file}");
+    assert_eq!(file.matches("PARTIAL").count(), 1, "{file}");
+    std::fs::write(cluster.members.home().join("w.yaml"), &file).expect("written");
+    cluster.measure("run w.yaml --total 10 --saturate");
+}
+
 /// Starts a proxy that passes only the first `bytes_max` of the responses on each connection. Returns its address.
 fn stalling_proxy(member: SocketAddr, bytes_max: u64) -> SocketAddr {
     let listener = free_listener().expect("a port");
@@ -251,7 +324,9 @@ fn partial_captures() {
         )
     };
     let (interrupted, _lines) = capture();
-    exits(0, &mut cluster.kontiki("ctl put /a/b/secret secret"));
+    for _ in 0..3 {
+        exits(0, &mut cluster.kontiki("ctl put /a/b/secret secret"));
+    }
     let file = interrupt(interrupted);
     contains(
         &file,
@@ -259,8 +334,8 @@ fn partial_captures() {
     );
     assert!(!file.contains("secret"), "{file}");
     assert_eq!(
-        ["(other)", "/a/b/", "/events/x/"].map(|it| figure(&file, it, "keys")),
-        [22.0, 1.0, 1.0]
+        ["(other)", "(1)"].map(|it| figure(&file, it, "keys")),
+        [23.0, 1.0]
     );
 
     let (capture, _lines) = capture();

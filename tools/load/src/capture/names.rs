@@ -1,0 +1,173 @@
+//! Prefixes that the file may name. Pure.
+//!
+//! A part of a key may belong to one record, as a token or an address does, and the file must not show it. So a part is
+//! named only if several keys share it, and if it reads like a word. Hidden prefixes count for their nearest named
+//! parent, except the busy ones, which get a number: `/sessions/(1)`.
+
+use std::collections::BTreeMap;
+
+use super::prefixes::Seen;
+use crate::workload::file::PREFIXES_MAX;
+
+/// Different keys that must have been seen below a named part.
+pub(super) const SHARING_KEYS_MIN: usize = 8;
+/// Limits of a part that reads like a word, such as `validatingadmissionpolicybindings`, `us-east-1` or `k3s`.
+const PART_BYTES_MAX: usize = 40;
+const DIGITS_MAX: usize = 3;
+const CONSONANT_RUN_MAX: usize = 5;
+/// A random part may read like a word by chance. So if over this share of a prefix's parts are no words, none is named.
+const RANDOM_SHARE_MAX: f64 = 0.5;
+/// Share of its parent's writes, written bytes or reads from which a hidden prefix is busy.
+const BUSY_SHARE_MIN: f64 = 0.1;
+/// Fewer writes are only a record's creation and deletion. Fewer reads may be the capture's own, scaled up from a sample.
+const BUSY_WRITES_MIN: f64 = 3.0;
+const BUSY_READS_MIN: f64 = 1_000.0;
+/// Name of the keys without a named part, and of the prefixes beyond the limit.
+const OTHER: &str = "(other)";
+
+/// Entries of the file.
+pub(super) struct Named {
+    pub(super) all: BTreeMap<String, Seen>,
+    pub(super) has_overflowed: bool,
+}
+
+/// Returns the beginning of a prefix up to its first part that is no word.
+pub(super) fn words_of(prefix: &[u8]) -> &[u8] {
+    let words = levels(prefix).take_while(|(parent, level)| is_word(&level[parent.len()..]));
+    words.last().map_or(&[], |(_, level)| level)
+}
+
+/// Returns the beginnings of a prefix that end with a part, each after its parent.
+fn levels(prefix: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> + Clone {
+    let ends = (1..prefix.len()).filter(|at| prefix[*at] == b'/');
+    let levels = ends.map(|at| &prefix[..=at]);
+    std::iter::once(&prefix[..0])
+        .chain(levels.clone())
+        .zip(levels)
+}
+
+/// Returns whether a part looks neither random nor like an address. Those have dots, colons, `@` or several numbers.
+fn is_word(part: &[u8]) -> bool {
+    let is_vowel = |byte: &u8| b"aeiouy".contains(&byte.to_ascii_lowercase());
+    let is_consonant = |byte: &u8| byte.is_ascii_alphabetic() && !is_vowel(byte);
+    let numbers = Vec::from_iter(
+        part.split(|byte| !byte.is_ascii_digit())
+            .filter(|it| !it.is_empty()),
+    );
+    // A capital letter must begin a word, as in `ConfigMaps`.
+    let mut capitalized = (part.chunk_by(|_, next| !next.is_ascii_uppercase()))
+        .filter(|word| word[0].is_ascii_uppercase());
+    part.len() <= PART_BYTES_MAX
+        && part
+            .iter()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_/".contains(byte))
+        && numbers.len() <= 1
+        && numbers.iter().all(|number| number.len() <= DIGITS_MAX)
+        && part
+            .split(|byte| !is_consonant(byte))
+            .all(|run| run.len() <= CONSONANT_RUN_MAX)
+        && capitalized.all(|word| {
+            matches!(word, [_, b'a'..=b'z', b'a'..=b'z', ..]) && word.iter().any(is_vowel)
+        })
+}
+
+/// Returns the beginning of each prefix that may be named.
+fn shown(all: &BTreeMap<Vec<u8>, Seen>) -> Vec<String> {
+    let mut key_counts = BTreeMap::<_, usize>::new();
+    for (prefix, seen) in all {
+        for level in levels(prefix) {
+            *key_counts.entry(level).or_default() += seen.first_keys.len();
+        }
+    }
+    // For each parent: the number of its parts, and of those that are no words.
+    let mut parts = BTreeMap::<_, (f64, f64)>::new();
+    for (parent, level) in key_counts.keys() {
+        let (count, random) = parts.entry(*parent).or_default();
+        *count += 1.0;
+        *random += f64::from(!is_word(&level[parent.len()..]));
+    }
+    let name = |prefix| {
+        let named = levels(words_of(prefix)).take_while(|level| {
+            let (count, random) = parts[level.0];
+            key_counts[level] >= SHARING_KEYS_MIN && random <= RANDOM_SHARE_MAX * count
+        });
+        named
+            .last()
+            .map_or_default(|(_, level)| level.escape_ascii().to_string())
+    };
+    all.keys().map(Vec::as_slice).map(name).collect()
+}
+
+/// Returns the writes, the written bytes and the reads of a prefix.
+fn activity(seen: &Seen) -> [f64; 3] {
+    [
+        seen.written.count + seen.deletions,
+        seen.written.bytes,
+        seen.reads,
+    ]
+}
+
+/// Returns whether a prefix stands out of the [`activity`] of its parent.
+fn is_busy(seen: &Seen, [all_writes, all_bytes, all_reads]: [f64; 3]) -> bool {
+    let [writes, bytes, reads] = activity(seen);
+    let is_large = |part: f64, all: f64| part > BUSY_SHARE_MIN * all;
+    writes >= BUSY_WRITES_MIN && (is_large(writes, all_writes) || is_large(bytes, all_bytes))
+        || reads >= BUSY_READS_MIN && is_large(reads, all_reads)
+}
+
+impl Named {
+    pub(super) fn new(all: BTreeMap<Vec<u8>, Seen>) -> Named {
+        let mut parents = BTreeMap::<_, Vec<_>>::new();
+        for (name, (prefix, seen)) in shown(&all).into_iter().zip(all) {
+            let is_hidden = name.len() < prefix.len();
+            parents.entry(name).or_default().push((is_hidden, seen));
+        }
+        let mut named = Named {
+            all: BTreeMap::from([(OTHER.into(), Seen::default())]),
+            has_overflowed: false,
+        };
+        for (parent, below) in parents {
+            let sums = [0, 1, 2].map(|at| below.iter().map(|it| activity(&it.1)[at]).sum::<f64>());
+            let mut number = 0;
+            for (is_hidden, seen) in below {
+                let name = if is_hidden && is_busy(&seen, sums) {
+                    number += 1;
+                    format!("{parent}({number})")
+                } else {
+                    parent.clone()
+                };
+                named.add(name, seen);
+            }
+        }
+        named
+    }
+
+    fn add(&mut self, name: String, seen: Seen) {
+        let has_room = self.all.len() < PREFIXES_MAX || self.all.contains_key(&name);
+        self.has_overflowed |= !has_room;
+        let name = if has_room && !name.is_empty() {
+            name
+        } else {
+            OTHER.into()
+        };
+        self.all.entry(name).or_default().merge(seen);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Goal: usual names are words, and tokens, ids and addresses are not.
+    #[test]
+    fn words() {
+        let words = "registry validatingadmissionpolicybindings endpointslices kube-system us-east-1 k3s v1 00 https ConfigMaps";
+        let others = "ann@corp.test 10.0.0.1 10-0-0-1 fe80::1 db.corp.test +4930123 4711 9f86d081 xkqjzvbw dGhpcyBpcw \
+                      123e4567-e89b-12d3-a456-426614174000 ÿ";
+        for (parts, expected) in [(words, true), (others, false)] {
+            for part in parts.split(' ') {
+                assert_eq!(is_word(part.as_bytes()), expected, "{part}");
+            }
+        }
+    }
+}
