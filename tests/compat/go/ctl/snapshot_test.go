@@ -317,7 +317,7 @@ func gauge(m *member.Member, series string) int {
 
 // TestSnapshotMemory: the versions that a snapshot sorts count as memory of its client. Sent messages do not count.
 func TestSnapshotMemory(t *testing.T) {
-	const keys, sortedBytes, buffersBytes = 1 << 16, 40 << 16, 3 << 20
+	const keys, sortedBytes, buffersBytes = 1 << 16, 40 << 16, 5 * 768 << 10
 	subject := member.Subject(t)
 	if member.Same(t, member.Newest(t), subject) {
 		t.Skip("etcd has no budget")
