@@ -404,7 +404,9 @@ fn restored_member_keeps_the_flag() {
         "{error:?}"
     );
 
-    migration.pass_to("");
+    migration.copy.kill(0);
+    migration.copy.options[0].extra.pop();
+    migration.copy.start_missing();
     await_page(&migration.copy, "/readyz", " 200 ");
     assert_eq!(migration.copy.ctl(0, "get a").as_deref(), Ok("a\n1\n"));
 }
