@@ -278,7 +278,7 @@ fn salvage_without_users_is_closed() {
     assert_eq!(group.ctl(0, "get k").as_deref(), Ok("k\nopen\n"));
 }
 
-/// Goal: a restored member refuses writes once its only checkpoint is deleted. A salvage without that file is closed.
+/// Goal: a restored member replaces its only checkpoint if that is deleted. A salvage without that file is closed.
 #[test]
 fn restored_checkpoint_is_deleted() {
     let mut group = Group::prepare("checkpoint", 1, &[]);
@@ -289,11 +289,23 @@ fn restored_checkpoint_is_deleted() {
     );
     group.ctl(0, "put k later").expect("a put");
     let data = group.options[0].data_dir.clone();
-    for file in fs::read_dir(data.join("shard-0/checkpoints")).expect("a directory") {
-        fs::remove_file(file.expect("a file").path()).expect("removed");
-    }
-    eventually(|| group.ctl(0, "put k later").is_err());
+    let files = || {
+        let found = fs::read_dir(data.join("shard-0/checkpoints")).expect("a directory");
+        let paths = found.map(|file| file.expect("a file").path());
+        Vec::from_iter(paths.filter(|path| !path.ends_with("unfinished.tmp")))
+    };
+    let delete = || {
+        for path in files() {
+            fs::remove_file(path).expect("removed");
+        }
+    };
+    delete();
+    eventually(|| !files().is_empty());
     group.kill(0);
+    group.start_missing();
+    assert_eq!(group.ctl(0, "get k").as_deref(), Ok("k\nlater\n"));
+    group.kill(0);
+    delete();
     fs::rename(data, group.home().join("old")).expect("renamed");
     start_anew(
         &mut group,
