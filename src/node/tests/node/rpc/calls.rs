@@ -763,19 +763,23 @@ fn large_answers_leave_in_pieces() {
             let reply = call(&client, RANGE, &ask("large")).await;
             reply.message::<pb::RangeResponse>()
         });
-        let mut pauses = 0;
+        let (mut pauses, mut peak_bytes) = (0, 0);
         while !large.is_finished() {
             let reply: pb::RangeResponse = call(&other, RANGE, &ask("small")).await.message();
             assert_eq!(reply.kvs.len(), 0);
             settle().await;
-            // The answer's list of keys; its values are the keyspace's.
-            let holds = core.edge.held_bytes();
-            assert!(holds < 4 << 20, "{holds} bytes held");
+            peak_bytes = peak_bytes.max(core.edge.held_bytes());
             core.clock.advance(EDGE_PIECE_PAUSE);
             settle().await;
             pauses += 1;
         }
         assert!(pauses > COUNT / 1_024, "{pauses} pauses");
+        // The list of keys, and the values that it keeps allocated, but no encoded copy of them.
+        let list_bytes = peak_bytes.checked_sub(COUNT as u64 * 1_024);
+        assert!(
+            list_bytes.is_some_and(|bytes| bytes < 4 << 20),
+            "{peak_bytes} bytes held"
+        );
         let reply = large.await.unwrap();
         assert_eq!((reply.header, reply.count), (header(42), COUNT as i64));
         assert_eq!(reply.kvs.len(), COUNT);
