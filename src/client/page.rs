@@ -3,13 +3,14 @@
 //! Uses HTTP/1.0: etcd serves no pages over plain HTTP/2, and a response of this version has no chunks.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use http::StatusCode;
 
 use crate::line::Line;
 use crate::metrics::Metrics;
-use crate::{CallError, Client, ClientError, addresses, time_left};
+use crate::{CallError, Client, ClientError, NEVER, addresses, now, time_left};
 
 /// Largest page, such as `/metrics`.
 const PAGE_BYTES_MAX: u64 = 16 << 20;
@@ -19,7 +20,7 @@ const HEAD_FIELDS_MAX: usize = 128;
 impl Client {
     /// Fetches a page such as `/readyz`. Returns its status and its body.
     pub fn page(&self, path: &str) -> Result<(StatusCode, String), CallError> {
-        Ok(self.exchange(&format!("GET {path}"), "\r\n", PAGE_BYTES_MAX)?)
+        Ok(self.exchange(&format!("GET {path}"), "\r\n", PAGE_BYTES_MAX, None)?)
     }
 
     /// Fetches the metrics. They are empty if the endpoint has none, or does not respond.
@@ -29,6 +30,25 @@ impl Client {
 
     /// Sends a form to the v2 API, with the login as Basic credentials.
     pub fn form(&self, verb: &str, path: &str, form: &str) -> Result<(u16, String), ClientError> {
+        self.send_form(verb, path, form, None)
+    }
+
+    /// Reads from the v2 API. Once the response has begun, it also ends after `silence_max` without a byte.
+    pub fn get_until_silent(
+        &self,
+        path: &str,
+        silence_max: Duration,
+    ) -> Result<(u16, String), ClientError> {
+        self.send_form("GET", path, "", Some(silence_max))
+    }
+
+    fn send_form(
+        &self,
+        verb: &str,
+        path: &str,
+        form: &str,
+        silence_max: Option<Duration>,
+    ) -> Result<(u16, String), ClientError> {
         let credentials = self
             .settings
             .access
@@ -46,6 +66,7 @@ impl Client {
             &format!("{verb} {path}"),
             &rest,
             self.settings.response_bytes_max,
+            silence_max,
         )?;
         Ok((status.as_u16(), body))
     }
@@ -56,6 +77,7 @@ impl Client {
         verb_and_path: &str,
         rest: &str,
         size_bytes_max: u64,
+        silence_max: Option<Duration>,
     ) -> Result<(StatusCode, String), ClientError> {
         let (url, due) = (self.url(), self.deadline());
         let mut tls = self.tls.clone().filter(|_| url.is_secure());
@@ -73,12 +95,24 @@ impl Client {
             format!("{verb_and_path} HTTP/1.0\r\nHost: {host}\r\n{rest}").into_bytes();
         let mut response = Vec::new();
         let mut receive = || {
-            while line.exchange(&mut request, &mut response, time_left(due)?)? {
+            let mut silence_due = NEVER;
+            loop {
+                let (size, wait_max) = (
+                    response.len(),
+                    time_left(due)?.min(silence_due.since(now())),
+                );
+                if !line.exchange(&mut request, &mut response, wait_max)? {
+                    return Ok(());
+                }
                 if response.len() as u64 > size_bytes_max {
                     return Err(ClientError::Nonsense);
                 }
+                match silence_max {
+                    Some(span) if response.len() > size => silence_due = now() + span,
+                    Some(_) if now() >= silence_due => return Ok(()),
+                    _ => {}
+                }
             }
-            Ok(())
         };
         receive().inspect_err(|_| addresses::forget(url))?;
         parse(&response)

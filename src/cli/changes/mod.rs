@@ -6,6 +6,7 @@ mod position;
 mod revision;
 pub(crate) mod snapshot;
 pub(crate) mod stream;
+pub(crate) mod v2;
 
 pub(crate) use self::position::{Position, read_records};
 pub(crate) use self::revision::{Lease, Revision};

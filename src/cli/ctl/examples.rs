@@ -18,7 +18,7 @@ lease keep-alive 694d8a3f1c2b7e05
 lock migration ./migrate.sh
 elect scheduler host-1
 make-mirror 10.0.1.1:2379 --prefix /app/
-copy-v2 10.0.1.1:2379 --path / --path /_locks
+copy-v2 10.0.1.1:2379
 member add m4 --peer-urls http://10.0.0.4:2380 --learner
 member remove 8e9e05c52164694d
 member update 8e9e05c52164694d --peer-urls http://10.0.0.5:2380

@@ -13,7 +13,7 @@ use kontiki_runtime::io::random::random_u64;
 use super::copier::Copier;
 use super::members::{self, Passage};
 use super::target::Target;
-use super::{history, note};
+use super::{check_no_v2_keys, history, may_have_v2_keys, note};
 use crate::changes::stream::read_header;
 use crate::terminal::failure::{Failure, Outcome};
 use crate::terminal::{print, print_line, read_line};
@@ -40,11 +40,22 @@ const STOP_SOURCE: &str = "\
 Stop the source now: it still serves stale reads, and `alarm disarm` would let it accept writes again.
 Remove --migrate-from from the members at their next restart.";
 
+const LATE_V2_KEYS: &str = "\
+the source may have keys of the v2 API, which the new cluster lacks: copy them with `kontiki ctl copy-v2`, and only
+then stop the source";
+
+/// Checks of `finish` that its flags have left on.
+#[derive(Clone, Copy)]
+pub(super) struct Checks {
+    pub(super) hashes: bool,
+    pub(super) v2: bool,
+}
+
 pub(super) fn finish(
     mut target: Target,
     mut source: Client,
     is_confirmed: bool,
-    checks_hashes: bool,
+    checks: Checks,
     hold_max: Duration,
 ) -> Outcome {
     let Some(state) = unfinished_state(&mut target)? else {
@@ -57,6 +68,9 @@ pub(super) fn finish(
         return unfinished_state(&mut target)?.map_or(Ok(()), |_| Err(error));
     }
     if state.phase() == MigrationPhase::Following {
+        if checks.v2 {
+            check_no_v2_keys(&mut source)?;
+        }
         members::warn_of_clients(&mut source, &mut target.client);
     }
     confirm(FINISH_WARNING, is_confirmed)?;
@@ -64,12 +78,17 @@ pub(super) fn finish(
         target.alarm_id = state.alarm_id;
     }
     let mut copier = Copier::new(source.fork(), target, false);
-    let prepared = prepare(&mut copier, checks_hashes, hold_max);
+    let prepared = prepare(&mut copier, checks.hashes, hold_max);
     let error = match prepared.and_then(|()| cut(&mut copier)) {
         Ok(revision) => {
-            return print_line(format!(
-                "The new cluster serves, after revision {revision} of the source.\n{ROOT_PASSWORD}\n{STOP_SOURCE}"
-            ));
+            print_line(format!(
+                "The new cluster serves, after revision {revision} of the source.\n{ROOT_PASSWORD}"
+            ))?;
+            // The first v2 key may have been written since the first check. Clients must not wait for this one.
+            if checks.v2 && may_have_v2_keys(&mut source).unwrap_or(true) {
+                return Err(Failure::error(LATE_V2_KEYS));
+            }
+            return print_line(STOP_SOURCE);
         }
         Err(error) => error,
     };

@@ -31,10 +31,12 @@ use kontiki_etcd::api::pb::kontiki::{MigrationPhase, V2TreeRequest};
 use kontiki_etcd::api::status::Code;
 
 use self::copier::Copier;
+use self::cut_over::Checks;
 use self::retries::Retries;
 use self::target::Target;
 use crate::changes::snapshot::V2_INDEX_FIRST;
 use crate::changes::stream::read_header;
+use crate::changes::v2::hidden_paths;
 use crate::changes::{time_text, wall_ms};
 use crate::connect::flags::{Flags, duration};
 use crate::terminal::failure::{Failure, Outcome, finish};
@@ -80,6 +82,9 @@ enum Command {
         /// Do not begin a cut-over that is expected to hold calls for longer
         #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "2s")]
         max_hold: Duration,
+        /// Finish although the source has keys of the v2 API, which are not copied
+        #[arg(long)]
+        without_v2: bool,
     },
     /// Stop following, and undo an unfinished cut-over
     #[command(after_help = "Example:
@@ -188,9 +193,18 @@ impl Migrate {
             Command::Finish {
                 yes, force: true, ..
             } => cut_over::force(target()?, source, yes),
-            Command::Finish { yes, max_hold, .. } => {
+            Command::Finish {
+                yes,
+                max_hold,
+                without_v2,
+                ..
+            } => {
                 let source = required(source)?;
-                cut_over::finish(target()?, source, yes, checks_hashes, max_hold)
+                let checks = Checks {
+                    hashes: checks_hashes,
+                    v2: !without_v2,
+                };
+                cut_over::finish(target()?, source, yes, checks, max_hold)
             }
             Command::Start { without_v2 } => {
                 let source = required(source)?;
@@ -208,11 +222,8 @@ fn start(mut target: Target, mut source: Client, without_v2: bool, checks_hashes
     history::check_stored(&state)?;
     history::bind_source(&mut source, &state)?;
     read_header(&mut source, "").map_err(history::unreadable)?;
-    if !without_v2 && may_have_v2_keys(&mut source).map_err(history::unreadable)? {
-        return Err(Failure::error(
-            "the source may have keys of the v2 API, which a migration does not copy: add --without-v2, and copy them \
-             with `kontiki ctl copy-v2` after the cut-over",
-        ));
+    if !without_v2 {
+        check_no_v2_keys(&mut source)?;
     }
     cut_over::clear_alarm(&mut source, &state)?;
     target.retries = Retries::endless();
@@ -233,6 +244,16 @@ fn start(mut target: Target, mut source: Client, without_v2: bool, checks_hashes
     }
 }
 
+fn check_no_v2_keys(source: &mut Client) -> Outcome {
+    if may_have_v2_keys(source).map_err(history::unreadable)? {
+        return Err(Failure::error(
+            "the source may have keys of the v2 API, which a migration does not copy: add --without-v2, and copy them \
+             with `kontiki ctl copy-v2` after the cut-over",
+        ));
+    }
+    Ok(())
+}
+
 /// Returns false only if the source has shown that it has no such keys, or cannot have any.
 fn may_have_v2_keys(source: &mut Client) -> Outcome<bool> {
     // Unlike a listing, this call covers hidden keys, and members without --enable-v2.
@@ -241,8 +262,10 @@ fn may_have_v2_keys(source: &mut Client) -> Outcome<bool> {
         response => return Ok(response?.index > V2_INDEX_FIRST),
     }
     Ok(match source.form("GET", "/v2/keys/", "") {
-        Ok((200, body)) => serde_json::from_str::<serde_json::Value>(&body)
-            .is_ok_and(|listing| listing["node"]["nodes"].get(0).is_some()),
+        Ok((200, body)) => serde_json::from_str::<serde_json::Value>(&body).is_ok_and(|listing| {
+            listing["node"]["nodes"].get(0).is_some()
+                || !matches!(hidden_paths(source, ""), Ok(Some(paths)) if paths.is_empty())
+        }),
         Ok((404, _)) => false,
         Ok((401 | 403, _)) => true,
         // The endpoint may serve only gRPC. etcd has had no v2 API since 3.6.

@@ -125,6 +125,18 @@ impl Migration {
         })
     }
 
+    /// Makes the new member hold calls, as a killed `finish` leaves it.
+    fn hold(&self) {
+        let step = MigrationStep::Hold { alarm_id: 1 }.encode().into();
+        let held: Result<MigrateResponse, _> = block_on(async {
+            let client = self.copy.client(0).await;
+            client
+                .call("/kontiki.Admin/Migrate", &MigrateRequest { step })
+                .await
+        });
+        held.expect("it follows");
+    }
+
     fn compact(&self, revision: i64) {
         let compacted = self.source.ctl(0, &format!("compaction {revision}"));
         compacted.expect("a revision");
@@ -211,16 +223,9 @@ fn cut_over() {
     });
     check("finish", "Add --yes", false);
     check("finish --yes --force", "the source still serves", false);
-    // As a killed `finish` leaves it. The source's leases still expire, so renewals must pass.
+    // The source's leases still expire, so renewals must pass.
     source.ctl(0, "lease grant 1000").expect("a lease");
-    let step = MigrationStep::Hold { alarm_id: 1 }.encode().into();
-    let held: Result<MigrateResponse, _> = block_on(async {
-        let client = copy.client(0).await;
-        client
-            .call("/kontiki.Admin/Migrate", &MigrateRequest { step })
-            .await
-    });
-    held.expect("it follows");
+    migration.hold();
     let leases = source.ctl(0, "lease list").expect("a list");
     let renewal = format!(
         "lease keep-alive --once {}",
@@ -250,15 +255,92 @@ fn cut_over() {
     check("abort", "the migration is finished", false);
 }
 
-/// Goal: `start` notices a v2 key that no listing shows.
-#[test]
-fn hidden_v2_keys_stop_the_start() {
-    let mut migration = Migration::new();
+/// Returns a migration between two members that serve the v2 API.
+fn with_v2() -> Migration {
+    let mut migration = Migration::with_flags(&["--enable-v2"]);
     let source = &mut migration.source;
     source.kill(0);
     source.options[0].extra.push("--enable-v2".to_owned());
     source.start_missing();
-    let page = source.exchange(0, "PUT /v2/keys/_locks/a?value=1 HTTP/1.0\r\n\r\n");
-    assert!(page.contains("201 Created"), "{page}");
+    migration
+}
+
+#[track_caller]
+fn put_v2(group: &Group, target: &str, status: &str) {
+    let page = group.exchange(0, &format!("PUT /v2/keys/{target} HTTP/1.0\r\n\r\n"));
+    assert!(page.contains(status), "{target}: {page}");
+}
+
+/// Goal: `start` notices a v2 key that no listing shows.
+#[test]
+fn hidden_v2_keys_stop_the_start() {
+    let migration = with_v2();
+    put_v2(&migration.source, "_locks/a?value=1", "201 Created");
     wait_for_text(&migration.spawn("start").1, "add --without-v2");
+}
+
+/// Goal: `finish` notices v2 keys that were written after `start`. `copy-v2` then copies hidden keys, TTLs and all bytes.
+#[test]
+fn late_v2_keys_stop_the_cut_over() {
+    const KEYS: [&str; 3] = ["_locks/a", "app/_hidden", "app/%FE"];
+    let migration = with_v2();
+    let Migration { source, copy } = &migration;
+    let _start = migration.start();
+    for key in KEYS {
+        put_v2(source, &format!("{key}?value=%FF&ttl=90000"), "201 Created");
+    }
+    let (text, has_succeeded) = migration.run("finish --yes --max-hold=5m");
+    assert!(
+        !has_succeeded && text.contains("add --without-v2"),
+        "{text}"
+    );
+    copy.ctl(0, "put a 1").expect("no call is held");
+    let (text, has_succeeded) = migration.run("finish --yes --max-hold=5m --without-v2");
+    assert!(has_succeeded, "{text}");
+
+    let command = format!("copy-v2 {}", copy.addresses()[0]);
+    let copied = source.ctl(0, &format!("{command} --path=app/"));
+    assert_eq!(copied.as_deref(), Ok("copied 3 keys and directories\n"));
+    let copied = source.ctl(0, &command);
+    assert_eq!(copied.as_deref(), Ok("copied 5 keys and directories\n"));
+    for key in KEYS {
+        assert!(
+            copy.page(0, &format!("/v2/keys/{key}"))
+                .contains(r#""ttl":"#)
+        );
+        put_v2(copy, &format!("{key}?prevValue=%FF&value=1"), "200 OK");
+    }
+}
+
+/// Goal: `finish` fails if the first v2 key is written while calls are held, but it lets the new cluster serve.
+#[test]
+fn v2_keys_during_the_cut_over_are_reported() {
+    let migration = with_v2();
+    let _start = migration.start();
+    migration.hold();
+    put_v2(&migration.source, "a?value=1", "201 Created");
+    let (text, has_succeeded) = migration.run("finish --yes");
+    assert!(!has_succeeded && text.contains("ctl copy-v2"), "{text}");
+    migration.copy.ctl(0, "put a 1").expect("it serves");
+}
+
+/// Goal: a user other than root cannot find the hidden keys of a Kontiki, so `copy-v2` needs a flag.
+#[test]
+fn v2_copy_without_root_fails() {
+    let source = with_v2().source;
+    put_v2(&source, "app/_hidden?value=1", "201 Created");
+    for line in [
+        "user add root:r",
+        "user grant-role root root",
+        "user add ann:a",
+        "role add app",
+        "role grant-permission app readwrite /app/ --prefix",
+        "user grant-role ann app",
+        "auth enable",
+    ] {
+        source.ctl(0, line).expect(line);
+    }
+    let line = format!("--user=ann:a copy-v2 {} --path=/app", source.addresses()[0]);
+    let error = source.ctl(0, &line).expect_err("it may miss keys");
+    assert!(error.contains("--without-hidden"), "{error}");
 }

@@ -205,6 +205,22 @@ func TestLostSource(t *testing.T) {
 	m.expect("put after the promotion", errorOf(target.Put(m.ctx, "key", "")), nil)
 }
 
+// TestLateV2Keys: an etcd without v2 keys needs no flag. `finish` notices a hidden key that was written after `start`.
+func TestLateV2Keys(t *testing.T) {
+	t.Parallel()
+	for _, hasKey := range []bool{false, true} {
+		m := newMigration(t, member.Older(t), 1, false, "--enable-v2")
+		start, finish := m.start(), []string{"finish", "--yes"}
+		if hasKey {
+			member.Must(http.PostForm(m.source[0].URL()+"/v2/keys/_queue", url.Values{"value": {"v"}})).Body.Close()
+			m.fails("--without-v2", finish...)
+			finish = append(finish, "--without-v2")
+		}
+		m.succeeds(m.spawn(finish...))
+		m.succeeds(start)
+	}
+}
+
 // TestStartRejects: `start` rejects v2 keys, another source, a new cluster with data, and shards.
 func TestStartRejects(t *testing.T) {
 	t.Parallel()

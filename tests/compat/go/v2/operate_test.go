@@ -8,6 +8,7 @@ import (
 	"io"
 	"net/http"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strconv"
@@ -337,7 +338,7 @@ func TestCopyAndRestore(t *testing.T) {
 	}
 	// The second copy meets the first.
 	for range 2 {
-		ctl(t, etcd, "copy-v2", ours.URL(), "--path=/", "--path=/_queue")
+		ctl(t, etcd, "copy-v2", ours.URL())
 		if got, want := withoutIndexes(ours.URL()), withoutIndexes(etcd.URL()); got != want {
 			t.Fatalf("\n got %s\nwant %s", got, want)
 		}
@@ -363,4 +364,39 @@ func TestCopyAndRestore(t *testing.T) {
 	if got := ctl(t, back, "get", "key"); got != "key\nof v3\n" {
 		t.Errorf("etcd has %q", got)
 	}
+}
+
+// TestCopyIsExactOrFails: the hidden keys of an etcd are found in its history. If a key may be missing or changed, nothing is
+// copied until a flag accepts that.
+func TestCopyIsExactOrFails(t *testing.T) {
+	t.Parallel()
+	members := member.Group(t, enabled, member.Older(t), member.Subject(t))
+	etcd, ours := members[0], members[1]
+	fails := func(flag string) {
+		t.Helper()
+		before := tree(t, ours.URL())
+		output, err := exec.Command(ours.Kind.Binary, "ctl", "--command-timeout=1m", "--endpoints", etcd.URL(), "copy-v2", ours.URL()).CombinedOutput()
+		if err == nil || !strings.Contains(string(output), flag) || tree(t, ours.URL()) != before {
+			t.Fatalf("want an error with %s, and no write: %v\n%s", flag, err, output)
+		}
+	}
+	for _, path := range []string{"/a/_b/c/_d", "/a/_b/e", "/_other", "/a/_deleted"} {
+		expect(t, 201, etcd.URL(), "PUT %s value=v", path)
+	}
+	expect(t, 200, etcd.URL(), "DELETE /a/_deleted")
+	ctl(t, etcd, "copy-v2", ours.URL(), "--path=/a")
+	for path, status := range map[string]int{"/a/_b/c/_d": 200, "/a/_b/e": 200, "/_other": 404, "/a/_deleted": 404} {
+		expect(t, status, ours.URL(), "GET %s", path)
+	}
+
+	expect(t, 201, etcd.URL(), "PUT /binary value=%%FF")
+	fails("--accept-replaced-bytes")
+	ctl(t, etcd, "copy-v2", ours.URL(), "--accept-replaced-bytes")
+	expect(t, 200, etcd.URL(), "DELETE /binary")
+
+	fill(t, etcd.URL(), 1000, "value=v")
+	expect(t, 200, ours.URL(), "DELETE /_other")
+	fails("--without-hidden")
+	ctl(t, etcd, "copy-v2", ours.URL(), "--path=/fill/0", "--path=/_other", "--without-hidden")
+	expect(t, 200, ours.URL(), "GET /_other")
 }
