@@ -449,7 +449,9 @@ fn retention_survives_faults() {
     let (stem, _) = last.rsplit_once('-').expect("a time");
     fs::write(format!("{stem}-9999999999999.manifest"), "damaged").expect("written");
     source.kill(0);
-    Follower::start(&source, &["--retention=1ms"]).expect("expired objects");
+    // The first attempt at a snapshot comes before the removal.
+    let flags = ["--retention=1ms", "--command-timeout=100ms"];
+    Follower::start(&source, &flags).expect("expired objects");
     let left = files(&archive(&source), ".manifest");
     assert!(
         left.len() == 2 && left.first() == manifests.last(),

@@ -48,6 +48,7 @@ pub(crate) use self::check::Check;
 pub(crate) use self::index::{Index, UserChange, Users};
 pub(crate) use self::name::{Name, Span, TreeStep};
 pub(crate) use self::restore::PointFlags;
+pub(crate) use self::retention::Removal;
 use self::segment::Segment;
 pub(crate) use self::store::RENEWAL_INTERVAL;
 use self::store::Store;

@@ -2,12 +2,35 @@
 //! Must never remove a timeline for one with lower revisions.
 
 use std::collections::BTreeSet;
+use std::mem::discriminant;
+use std::time::Duration;
+
+use kontiki_client::now;
 
 use super::{Archive, ArchiveError, Catalog, Manifest, Name, Result};
 use crate::changes::numbers_text;
 
+/// Time after which a step of a removal begins no further request.
+const STEP_TIME_MAX: Duration = Duration::from_secs(1);
+/// S3's limit on the objects of one `DeleteObjects`.
+const BATCH_OBJECTS_MAX: usize = 1_000;
+
+/// Expired objects, which are removed in their order. A removal may be dropped after any step.
+pub(crate) struct Removal {
+    names: Vec<Name>,
+    pub(crate) removed_count: usize,
+    /// False after the first batch that has failed.
+    tries_batches: bool,
+}
+
+impl Removal {
+    pub(crate) fn is_done(&self) -> bool {
+        self.removed_count == self.names.len()
+    }
+}
+
 impl Archive {
-    /// Removes what only the points before `cutoff_ms` need, and abandoned parts. Returns the number of removed objects.
+    /// Begins to remove what only the points before `cutoff_ms` need, and abandoned parts. [`Archive::remove_some`] continues.
     ///
     /// `unfinished_ms` is the time of a snapshot that is being stored. `note` gets a warning for each unreadable manifest,
     /// and one for the timelines that never expire.
@@ -15,9 +38,8 @@ impl Archive {
         &self,
         cutoff_ms: i64,
         unfinished_ms: Option<i64>,
-        is_cancelled: impl Fn() -> bool,
         note: impl Fn(&str),
-    ) -> Result<usize> {
+    ) -> Result<Removal> {
         let catalog = Catalog::list(self)?;
         let mut snapshots = Vec::new();
         for (timeline, taken_ms) in catalog.manifests() {
@@ -46,23 +68,47 @@ impl Archive {
         names.retain(
             |name| !matches!(name, Name::Part { taken_ms, .. } if Some(*taken_ms) == unfinished_ms),
         );
+        let removal = Removal {
+            names: names.clone(),
+            removed_count: 0,
+            tries_batches: true,
+        };
         let Some(begin) = oldest_needed(&catalog, &snapshots, cutoff_ms) else {
-            return self.remove(&names, is_cancelled);
+            return self.remove_some(removal);
         };
         let is_kept = |name| catalog.names.contains(&name) && names.binary_search(&name).is_err();
         let expire = || self.update_index(|index| index.expire(begin, is_kept));
-        // A full archive has room for the index only after the removal.
+        // A full archive has room for the index only after a removal.
         let expired = expire();
-        let count = self.remove(&names, is_cancelled)?;
+        let removal = self.remove_some(removal)?;
         expired.or_else(|_| expire())?;
-        Ok(count)
+        Ok(removal)
     }
 
-    fn remove(&self, names: &[Name], is_cancelled: impl Fn() -> bool) -> Result<usize> {
-        for name in names.iter().take_while(|_| !is_cancelled()) {
-            self.store.remove(&name.to_string())?;
+    /// Makes one step of a removal.
+    pub(crate) fn remove_some(&self, mut removal: Removal) -> Result<Removal> {
+        let due = now() + STEP_TIME_MAX;
+        while let rest @ [first, ..] = &removal.names[removal.removed_count..] {
+            if removal.tries_batches {
+                // A batch has no order, so it has only one kind of object.
+                let is_alike = |name: &&Name| discriminant(*name) == discriminant(first);
+                let batch = rest.iter().take(BATCH_OBJECTS_MAX).take_while(is_alike);
+                let batch = Vec::from_iter(batch.map(Name::to_string));
+                if self.store.remove_batch(&batch) {
+                    removal.removed_count += batch.len();
+                } else {
+                    removal.tries_batches = false;
+                    continue;
+                }
+            } else {
+                self.store.remove(&first.to_string())?;
+                removal.removed_count += 1;
+            }
+            if now() >= due {
+                break;
+            }
         }
-        Ok(names.len())
+        Ok(removal)
     }
 }
 

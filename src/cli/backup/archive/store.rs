@@ -110,6 +110,11 @@ impl Store {
         }
     }
 
+    /// Tries to remove objects with one request. Returns false if any may be left.
+    pub(super) fn remove_batch(&self, names: &[String]) -> bool {
+        matches!(self, Store::Bucket(bucket) if bucket.remove_batch(names))
+    }
+
     /// Calls `each` with the name of every object.
     pub(super) fn list(&self, each: &mut Visitor<'_>) -> Result<()> {
         let directory = match self {

@@ -36,7 +36,7 @@ use self::source::Source;
 use self::trees::TreeWatch;
 use self::users::UserWatch;
 use crate::backup::archive::{
-    Archive, ArchiveError, BucketFlags, Catalog, Head, RENEWAL_INTERVAL, Tail, TreeMark,
+    Archive, ArchiveError, BucketFlags, Catalog, Head, RENEWAL_INTERVAL, Removal, Tail, TreeMark,
     revisions_text, with_retries,
 };
 use crate::changes::stream::Break;
@@ -98,9 +98,11 @@ struct Follower<'a> {
     has_started: AtomicBool,
     /// Completed once [`READY_STATUS`] was sent.
     ready: Once,
-    /// Whether a write has failed since the last removal of expired objects, and the earliest time of the next one.
+    /// Whether the start or a failed write calls for a removal of expired objects, and the earliest time of that.
     needs_room: AtomicBool,
     prune_due: Mutex<Instant>,
+    /// Unfinished removal. The main thread continues it while it waits.
+    removal: Mutex<Option<Removal>>,
     /// Error that ends the command.
     fatal: OnceLock<String>,
 }
@@ -147,8 +149,9 @@ impl FollowFlags {
             is_rejected: AtomicBool::new(false),
             has_started: AtomicBool::new(false),
             ready: Once::new(),
-            needs_room: AtomicBool::new(false),
+            needs_room: AtomicBool::new(true),
             prune_due: Mutex::default(),
+            removal: Mutex::default(),
             fatal: OnceLock::new(),
         };
         let claim = archive.claim(|| follower.is_stopping());
@@ -195,7 +198,6 @@ impl Follower<'_> {
         let mut id_max = catalog.timeline_max();
         let tail = with_retries(|| catalog.tail(self.archive));
         drop(catalog);
-        self.prune(None);
         let mut previous = None;
         match tail {
             Ok(Some(tail)) => {

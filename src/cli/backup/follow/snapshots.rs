@@ -1,4 +1,5 @@
-//! The snapshots of a timeline, and retention. Runs on the main thread, so that no snapshot is completed during a removal.
+//! The snapshots of a timeline, and retention. Runs on the main thread, so that no snapshot is completed while retention
+//! chooses the expired objects. Their removal proceeds in steps, so that it delays no snapshot and no new timeline.
 
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::time::Duration;
@@ -13,7 +14,9 @@ use super::source::Source;
 use super::{
     Follower, SNAPSHOT_PAUSE_MIN, SNAPSHOT_RETRY, Timeline, Warnings, log, milliseconds, warn,
 };
-use crate::backup::archive::{Manifest, Name, Users, open_snapshot, revisions_text};
+use crate::backup::archive::{
+    ArchiveError, Manifest, Name, Removal, Users, open_snapshot, revisions_text,
+};
 use crate::changes::snapshot::v2_index;
 use crate::changes::stream::{Snapshot, take_snapshot};
 use crate::changes::wall_ms;
@@ -220,31 +223,41 @@ impl Follower<'_> {
         Some(())
     }
 
-    /// Extends the condition of a wait, so that it removes expired objects after failed writes: the archive may be full.
+    /// Extends the condition of a wait, so that it removes expired objects.
     pub(super) fn making_room(
         &self,
         unfinished_ms: Option<i64>,
         is_over: impl Fn() -> bool,
     ) -> impl Fn() -> bool {
         move || {
-            if self.needs_room.load(Relaxed)
-                && !self.is_stopping()
-                && now() >= *lock(&self.prune_due)
-            {
-                self.prune(unfinished_ms);
+            if !self.is_stopping() {
+                let unfinished = lock(&self.removal).take();
+                if let Some(removal) = unfinished {
+                    self.note_step(self.archive.remove_some(removal));
+                } else if self.needs_room.load(Relaxed) && now() >= *lock(&self.prune_due) {
+                    self.prune(unfinished_ms);
+                }
             }
             is_over()
         }
     }
 
-    /// `unfinished_ms` is the time of a snapshot that is being stored.
-    pub(super) fn prune(&self, unfinished_ms: Option<i64>) {
+    /// Begins a removal, which replaces an unfinished one. `unfinished_ms` is the time of a snapshot that is being stored.
+    fn prune(&self, unfinished_ms: Option<i64>) {
         self.needs_room.store(false, Relaxed);
-        let is_over = || self.is_stopping();
+        *lock(&self.removal) = None;
         let cutoff_ms = wall_ms().saturating_sub(milliseconds(self.flags.retention));
-        match self.archive.prune(cutoff_ms, unfinished_ms, is_over, warn) {
-            Ok(count) if count > 0 && !is_over() => {
-                log(&format!("removed {count} expired objects"));
+        self.note_step(self.archive.prune(cutoff_ms, unfinished_ms, warn));
+    }
+
+    fn note_step(&self, outcome: Result<Removal, ArchiveError>) {
+        match outcome {
+            Ok(removal) if !removal.is_done() => *lock(&self.removal) = Some(removal),
+            Ok(removal) if removal.removed_count > 0 => {
+                log(&format!(
+                    "removed {} expired objects",
+                    removal.removed_count
+                ));
             }
             Ok(_) => {}
             Err(error) => {

@@ -31,6 +31,8 @@ type bucket struct {
 	isDown  atomic.Bool
 	// rejectsKeys makes the proxy respond as S3 does after the keys were deleted.
 	rejectsKeys atomic.Bool
+	// removesSingly is set by a request that removes one manifest.
+	removesSingly atomic.Bool
 }
 
 func writeFile(t *testing.T, text string) string {
@@ -75,6 +77,9 @@ func startBucket(t *testing.T) *bucket {
 		if b.rejectsKeys.Load() {
 			http.Error(w, "<Error><Code>InvalidAccessKeyId</Code></Error>", http.StatusForbidden)
 			return
+		}
+		if request.Method == "DELETE" && strings.HasSuffix(request.URL.Path, ".manifest") {
+			b.removesSingly.Store(true)
 		}
 		forward.ServeHTTP(w, request)
 	}))
@@ -180,6 +185,9 @@ func TestBucket(t *testing.T) {
 	member.Must(client.Compact(ctx, want.Header.Revision))
 	follower = inBackground(t, kind.Binary, append(follow, "--snapshot-interval=1s", "--retention=1ms")...)
 	follower.await(t, "expired objects")
+	if s3.removesSingly.Load() {
+		t.Error("the service has rejected a batch of removals")
+	}
 	if strings.Contains(follower.text(), "is claimed") {
 		t.Error("the claim was not released")
 	}

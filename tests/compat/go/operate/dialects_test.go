@@ -9,6 +9,7 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/base64"
+	"encoding/xml"
 	"fmt"
 	"io"
 	"maps"
@@ -34,6 +35,8 @@ type dialect struct {
 	isVirtual bool
 	// isFlaky makes one request in twenty fail.
 	isFlaky bool
+	// batches is "removed" if the service has DeleteObjects, or "denied" if that reports an error for each key.
+	batches string
 }
 
 // mockBucket is the bucket "backups", in memory. It checks no signatures: TestBucket does.
@@ -98,6 +101,12 @@ func (b *mockBucket) respond(w http.ResponseWriter, r *http.Request, body []byte
 		w.Header().Set("x-amz-version-id", id)
 	}
 	switch {
+	case r.Method == "POST" && b.batches == "":
+		s3Error(w, 501, "NotImplemented", "A header or query you provided requested a function that is not implemented.")
+	case r.Method == "POST" && r.Header.Get("Content-MD5") != base64.StdEncoding.EncodeToString(digest[:]):
+		s3Error(w, 400, "InvalidRequest", "Missing required header for this request: Content-MD5")
+	case r.Method == "POST":
+		b.removeBatch(w, body)
 	case key == "":
 		b.list(w, query.Get("continuation-token"))
 	case r.Method == "PUT" && b.versions == "locked" && r.Header.Get("Content-MD5") != base64.StdEncoding.EncodeToString(digest[:]):
@@ -120,6 +129,26 @@ func (b *mockBucket) respond(w http.ResponseWriter, r *http.Request, body []byte
 	default:
 		_, _ = w.Write(b.contents[id])
 	}
+}
+
+func (b *mockBucket) removeBatch(w http.ResponseWriter, body []byte) {
+	var request struct {
+		Keys []string `xml:"Object>Key"`
+	}
+	if xml.Unmarshal(body, &request) != nil || len(request.Keys) > 1000 {
+		s3Error(w, 400, "MalformedXML", "")
+		return
+	}
+	fmt.Fprintf(w, "<DeleteResult%s>", b.namespace)
+	for _, key := range request.Keys {
+		if b.batches == "denied" {
+			fmt.Fprintf(w, "<Error><Key>%s</Key><Code>AccessDenied</Code></Error>", key)
+		} else {
+			delete(b.contents, b.current[key])
+			delete(b.current, key)
+		}
+	}
+	fmt.Fprint(w, "</DeleteResult>")
 }
 
 // list writes a page with one key.
@@ -165,7 +194,8 @@ func TestS3Dialects(t *testing.T) {
 	t.Parallel()
 	for name, d := range map[string]dialect{
 		"Google":          {namespace: " xmlns='http://doc.s3.amazonaws.com/2006-03-01'"},
-		"Alibaba":         {isVirtual: true},
+		"Alibaba":         {isVirtual: true, batches: "removed"},
+		"DeniedBatches":   {namespace: awsNamespace, batches: "denied"},
 		"Versioned":       {namespace: awsNamespace, versions: "kept"},
 		"ObjectLock":      {namespace: awsNamespace, versions: "locked"},
 		"IgnoredVersions": {namespace: awsNamespace, versions: "ignored"},
@@ -232,6 +262,61 @@ func backUpAndRestore(t *testing.T, b *mockBucket) {
 		t.Error("a failed request has ended its operation")
 	}
 	prints(t, fmt.Sprintf("revisions %[1]d to %[1]d,", want.Header.Revision), "env", command("restore --verify")...)
+}
+
+// TestRemovalDelaysNoWrite: a start with many expired objects stores writes while their removal hangs. The removal uses
+// batches, with the manifests first, and single requests only where batches fail.
+func TestRemovalDelaysNoWrite(t *testing.T) {
+	t.Parallel()
+	const segmentCount = 20
+	for _, batches := range []string{"removed", "denied", ""} {
+		b, metrics := newMockBucket(dialect{batches: batches}), member.FreeAddress(t)
+		var removals []string
+		released := make(chan struct{})
+		server := serveHTTP(t, func(w http.ResponseWriter, r *http.Request) {
+			if r.Method == "POST" || r.Method == "DELETE" && !strings.HasSuffix(r.URL.Path, ".lock") {
+				select {
+				case <-released:
+				case <-t.Context().Done():
+				}
+				b.with(func() { removals = append(removals, r.Method) })
+			}
+			b.ServeHTTP(w, r)
+		})
+		source := member.Start(t, member.Subject(t), member.Options{})
+		client, _ := connect(t, source)
+		follow := func(flags string) *background {
+			line := "backup --follow --segment-interval=20ms --endpoints " + source.Address + " --listen-metrics " + metrics + flags
+			return inBackground(t, "env", s3Command(t, server.URL, line)...)
+		}
+		write := func() { awaitRestorable(t, metrics, member.Must(client.Put(t.Context(), "key", "v")).Header.Revision) }
+		first := follow("")
+		first.await(t, "saved a snapshot")
+		for range segmentCount {
+			write()
+		}
+		first.stop()
+		second := follow(" --snapshot-interval=1ms")
+		second.await(t, "saved a snapshot")
+		second.stop()
+
+		third := follow(" --retention=1ms")
+		third.await(t, "resuming timeline")
+		write()
+		close(released)
+		third.await(t, "expired objects\n")
+		third.stop()
+		b.with(func() {
+			// One request each removes the manifests, the parts and the segments.
+			if batches == "removed" && !slices.Equal(removals, []string{"POST", "POST", "POST"}) || batches != "removed" && slices.Contains(removals[1:], "POST") {
+				t.Errorf("batches %q: the requests were %v", batches, removals)
+			}
+			if len(b.current) >= segmentCount {
+				t.Errorf("batches %q: %d objects are left", batches, len(b.current))
+			}
+		})
+		prints(t, "revisions", "env", s3Command(t, server.URL, "restore --verify")...)
+	}
 }
 
 // listingFails expects an error that is not retried and shows no secret.

@@ -20,12 +20,13 @@ use kontiki_client::{NEVER, Retry, TICK, now};
 use md5::{Digest, Md5};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
-use rusty_s3::{Credentials, S3Action as _, UrlStyle};
+use rusty_s3::{Credentials, Method, S3Action as _, UrlStyle};
 use ureq::http::{Response, StatusCode};
 use ureq::{Agent, Body};
 
-use self::response::{ServiceError, header, parse_listing};
+use self::response::{ServiceError, confirms_removal, header, parse_listing};
 use super::store::{CLAIM, OBJECT_BYTES_MAX, Visitor, stamp};
+use crate::changes::wall_ms;
 use crate::connect::flags::variable as raw_variable;
 use crate::terminal::output::print_error;
 
@@ -228,6 +229,36 @@ impl Bucket {
 
     pub(super) fn remove(&self, name: &str) -> Result<()> {
         self.remove_version(name, None)
+    }
+
+    /// Returns false after any error. Services that lack `DeleteObjects` respond in many ways, and [`Bucket::remove`]
+    /// reports every other cause.
+    pub(super) fn remove_batch(&self, names: &[String]) -> bool {
+        // No key has a character that XML escapes.
+        let object = |name: &String| format!("<Object><Key>{}</Key></Object>", self.key(name));
+        let objects: String = names.iter().map(object).collect();
+        let body = format!("<Delete>{objects}<Quiet>true</Quiet></Delete>");
+        let digest = BASE64_STANDARD.encode(Md5::digest(&body));
+        let response = self.request("", PAGE_BYTES_MAX, false, |credentials, _| {
+            let url = rusty_s3::signing::sign(
+                &jiff::Timestamp::from_millisecond(wall_ms()).unwrap_or_default(),
+                Method::Post,
+                self.signer.base_url().clone(),
+                credentials.key(),
+                credentials.secret(),
+                credentials.token(),
+                self.signer.region(),
+                SIGNATURE_TIME.as_secs(),
+                [("delete", "")].into_iter(),
+                [("content-md5", &*digest)].into_iter(),
+            );
+            let request = self
+                .agent
+                .post(url.as_str())
+                .content_type("application/xml");
+            request.header("content-md5", &digest).send(&body)
+        });
+        response.is_ok_and(|response| confirms_removal(response.body()))
     }
 
     pub(super) fn list(&self, each: &mut Visitor<'_>) -> Result<()> {

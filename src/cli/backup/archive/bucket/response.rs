@@ -84,6 +84,12 @@ pub(super) fn header<'a>(response: &'a Response<Vec<u8>>, name: &str) -> Option<
     response.headers().get(name)?.to_str().ok()
 }
 
+/// Returns whether `DeleteObjects` has removed all objects. Its response has the status 200 also if it lists errors.
+pub(super) fn confirms_removal(body: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(body);
+    text.contains("<DeleteResult") && !text.contains("<Error")
+}
+
 /// Accepts any XML namespace: Google Cloud Storage has its own, and some services have none.
 pub(super) fn parse_listing(body: &[u8]) -> Option<ListObjectsV2Response> {
     const ROOT: &str = r#"<ListBucketResult xmlns="http://s3.amazonaws.com/doc/2006-03-01/">"#;
