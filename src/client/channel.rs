@@ -18,6 +18,7 @@ use kontiki_etcd::api::status::Code;
 use kontiki_http2::{Connection, Event, Field, Head, Reason, Settings};
 use rustls::ClientConfig;
 
+use crate::fragments::Fragments;
 use crate::line::{Line, time_left};
 use crate::{ClientError, ResponseFields, now};
 
@@ -64,6 +65,8 @@ struct Call {
     unsent: BytesMut,
     has_last_request: bool,
     assembler: Assembler,
+    /// Replaces the assembler if it is set.
+    fragments: Option<Box<Fragments>>,
     messages: VecDeque<Bytes>,
     /// Outcome, which follows the messages.
     end: Option<Result<(), ClientError>>,
@@ -180,6 +183,13 @@ impl Channel {
         let call = self.calls.back_mut().ok_or(ClientError::Closed)?;
         call.unsent.extend_from_slice(&message);
         call.has_last_request = is_last;
+        Ok(())
+    }
+
+    /// Cuts the responses of the newest call into fragments. The call is a watch that has sent no request yet.
+    pub(crate) fn cut_into_fragments(&mut self) -> Result<(), ClientError> {
+        let call = self.calls.back_mut().ok_or(ClientError::Closed)?;
+        call.fragments = Some(Box::default());
         Ok(())
     }
 
@@ -301,6 +311,10 @@ impl Call {
             Event::Head { fields, end, .. } => fields.check_begin(end).map(|()| end),
             Event::Data { end: true, .. } => Err(ClientError::Nonsense),
             Event::Data { mut data, .. } => {
+                if let Some(fragments) = &mut self.fragments {
+                    fragments.take(data, response_bytes_max, &mut self.messages)?;
+                    return Ok(false);
+                }
                 while !data.is_empty() {
                     let taken = self.assembler.take(&mut data, response_bytes_max);
                     self.messages

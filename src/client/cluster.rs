@@ -270,6 +270,11 @@ impl Client {
         Ok(self.begin(path, metadata, self.deadline())?)
     }
 
+    /// Makes a watch that has just begun return large responses as fragments, although the member sends none.
+    pub fn cut_into_fragments(&mut self) -> Result<(), ClientError> {
+        self.channel()?.cut_into_fragments()
+    }
+
     pub fn send(&mut self, request: &impl Message, is_last: bool) -> Result<(), ClientError> {
         self.channel()?.send(request, is_last)
     }

@@ -23,6 +23,7 @@ mod channel;
 mod cluster;
 mod dialer;
 mod error;
+mod fragments;
 pub mod identity;
 mod line;
 mod migration;

@@ -94,6 +94,10 @@ pub(crate) enum Break {
     Skipped { first: i64, last: i64 },
     #[error("revision {0} exceeds {mib} MiB", mib = REVISION_BYTES_MAX >> 20)]
     TooLarge(i64),
+    #[error(
+        "the source cannot send the changes after revision {0}, because they exceed its largest response"
+    )]
+    Unsendable(i64),
     #[error("the source has another history: its cluster id is {0:x}")]
     OtherCluster(u64),
     #[error("the source has another history: its revision has fallen to {0}")]
@@ -343,6 +347,11 @@ impl ChangeStream {
         self.watcher
             .stream(WatchRequest::PATH, &[("hasleader", "true")])
             .map_err(Failure::from)?;
+        // etcd needs quadratic time for its own fragments.
+        let is_etcd = self.is_etcd();
+        if is_etcd {
+            self.watcher.cut_into_fragments().map_err(Failure::from)?;
+        }
         let wants_users = self.wants_users && batches.is_none();
         for (watch_id, start_revision) in watches {
             let create = pb::WatchCreateRequest {
@@ -350,7 +359,7 @@ impl ChangeStream {
                 range_end: Bytes::from_static(&[0]),
                 start_revision,
                 watch_id,
-                fragment: true,
+                fragment: !is_etcd,
                 filters: Vec::from_iter(wants_users.then_some(watch::USERS)),
                 ..pb::WatchCreateRequest::default()
             };
@@ -380,7 +389,7 @@ impl ChangeStream {
         watch.probes.push_back((time_ms, header.revision));
         self.probe_due = now() + PROBE_INTERVAL;
         // Without writes, only this request makes a Kontiki send changed users.
-        if self.wants_users && self.position.history.is_some() {
+        if self.wants_users && !self.is_etcd() {
             let request_union = Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
             let sent = self.watcher.send(&WatchRequest { request_union }, false);
             sent.map_err(Failure::from)?;
@@ -409,6 +418,9 @@ impl ChangeStream {
         {
             Ok(read) => read,
             Err(ClientError::Late) => return self.note_silence(watch).map(|()| true),
+            Err(error) if is_unsendable(&error) => {
+                return Err(Break::Unsendable(self.position.revision).into());
+            }
             Err(error) => return Err(Failure::from(error).into()),
         };
         if let Some(batches) = &mut watch.batches {
@@ -490,11 +502,16 @@ impl ChangeStream {
             .backlog
             .replace(backlog)
             .is_some_and(|before| before < backlog);
-        // Only a Kontiki reports its history. It does not slow down a watch that lags.
-        let is_etcd = self.position.history.is_none();
+        // A Kontiki does not slow down a watch that lags.
+        let is_etcd = self.is_etcd();
         // Otherwise connections could follow each other without a new revision.
         let has_advanced = last > self.position.revision;
         Batches::plan(backlog, has_grown, batch_bytes).filter(|_| is_etcd && has_advanced)
+    }
+
+    /// Only a Kontiki reports its history.
+    fn is_etcd(&self) -> bool {
+        self.position.history.is_none()
     }
 
     /// Ends the connection at once, because the source would read the backlog again in each round.
@@ -678,6 +695,12 @@ pub(crate) fn read_header(client: &mut Client, prefix: &str) -> Outcome<pb::Resp
     };
     let header = client.call(&request)?.header;
     Ok(header.ok_or(ClientError::Nonsense)?)
+}
+
+/// Returns whether etcd's response has exceeded gRPC's limit of 2 GiB. A retry would only make it encode that again.
+fn is_unsendable(error: &ClientError) -> bool {
+    const TEXTS: [&str; 2] = ["send message larger than max", "message too large"];
+    matches!(error, ClientError::Refused { message, .. } if TEXTS.iter().any(|text| message.contains(text)))
 }
 
 fn scratch_error(error: impl Display) -> Failure {

@@ -17,8 +17,7 @@ func TestBacklog(t *testing.T) {
 	for _, kind := range []member.Kind{member.Older(t), member.Newest(t)} {
 		t.Run(kind.Name, func(t *testing.T) {
 			t.Parallel()
-			// The small limit cuts each batch into fragments.
-			m := newMigration(t, kind, 1, false, "--max-request-bytes=20000")
+			m := newMigration(t, kind, 1, false)
 			source := m.connect(m.source, "")
 			backup := m.follow(m.source[0].Address, "--segment-interval=50ms")
 			backup.await(t, m.commit(source, clientv3.OpPut(lastKey, "")))
@@ -29,7 +28,8 @@ func TestBacklog(t *testing.T) {
 					lease := clientv3.WithLease(member.Must(source.Grant(m.ctx, int64(leaseTTL+writer))).ID)
 					for number := range revisionCount / writerCount {
 						key := fmt.Sprint(writer, "/", number)
-						m.commit(source, clientv3.OpPut(key+"/leased", "", lease), clientv3.OpPut(key, member.RandomValue(100)))
+						// With values of this size, the stream cuts each batch into fragments.
+						m.commit(source, clientv3.OpPut(key+"/leased", "", lease), clientv3.OpPut(key, member.RandomValue(1200)))
 					}
 				})
 			}
