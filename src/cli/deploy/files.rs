@@ -25,6 +25,7 @@ const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
 const BACKUP_SCRIPT: &str = concat!(include_str!("schedule.sh"), include_str!("backup.sh"));
 /// Unit of the Debian package. The release archive has none.
 const UNIT: &str = include_str!("../../../tools/deploy/kontiki.service");
+const MOUNTED_UNIT: &str = include_str!("../../../tools/deploy/kontiki-mounted.service");
 
 #[derive(Default)]
 pub(super) struct Credentials {
@@ -46,6 +47,10 @@ pub(super) fn of_host(
         ("/etc/kontiki/server.pem", certificates.server(host)?),
         ("/etc/kontiki/peer.pem", certificates.peer(host)?),
         ("/etc/kontiki/guard.sh", include_str!("guard.sh").into()),
+        (
+            "/etc/systemd/system/kontiki-mounted.service",
+            MOUNTED_UNIT.replace("EnvironmentFile=-/etc/default/kontiki\n", ""),
+        ),
     ];
     files.extend(
         credentials
@@ -195,9 +200,8 @@ ExecStartPre=/bin/sh /etc/kontiki/guard.sh check{log}
 ExecStart=
 ExecStart={}
 
-# systemd does not repeat a start that has failed for a missing mount.
 [Install]
-WantedBy=var-lib-kontiki.mount
+Also=kontiki-mounted.service
 ",
         command_line(&inventory.flags(host))
     )

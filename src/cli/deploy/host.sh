@@ -20,7 +20,8 @@ state=/var/lib/kontiki
 logs=$log_disk/kontiki
 schedule_files="$etc/backup.sh $units/kontiki-backup.service $timer"
 follower_files="$etc/s3-credentials $units/kontiki-follower.service"
-member_files="$etc/peer-ca.crt $etc/server.pem $etc/peer.pem $units/kontiki.service.d/deploy.conf $etc/guard.sh $etc/root-credentials"
+member_files="$etc/peer-ca.crt $etc/server.pem $etc/peer.pem $units/kontiki.service.d/deploy.conf $etc/guard.sh $etc/root-credentials
+    $units/kontiki-mounted.service"
 all_files="$etc/ca.crt $member_files $etc/backup.pem $schedule_files $follower_files"
 unit=/usr/lib/systemd/system/kontiki.service
 package_files="/usr/bin/kontiki /usr/bin/kontiki-load $unit"
@@ -365,6 +366,8 @@ start() {
     # The unit needs this file, which a reinstalled system lacks. A member with data needs none of its variables.
     touch $etc/first-start.env
     own_logs
+    # A link of 0.5.0, with which rescue.target starts the member.
+    rm -f $units/var-lib-kontiki.mount.wants/kontiki.service
     systemctl daemon-reload
     systemctl --quiet enable kontiki
     systemctl reset-failed kontiki 2>/dev/null || true

@@ -266,6 +266,10 @@ func TestDiskThatFailsAtBoot(t *testing.T) {
 	h.run("mount --bind " + unmountedDisk + " " + mountPoint)
 	h.await("systemctl is-active kontiki")
 	s.holds([]string{"kept"}, h)
+	// As in rescue mode, where no mount starts the member.
+	h.run("systemctl stop multi-user.target kontiki; systemctl stop var-lib-kontiki.mount; mount --bind " + unmountedDisk + " " + mountPoint)
+	h.await("systemctl is-active var-lib-kontiki.mount; systemctl list-jobs | grep 'No jobs'")
+	h.run("! systemctl is-active kontiki")
 }
 
 // TestFilesOfARunningMember: the status fails and no restart begins while a member runs without its files.

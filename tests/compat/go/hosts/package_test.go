@@ -63,7 +63,7 @@ func TestPackageUnderSystemd(t *testing.T) {
 	}
 }
 
-// TestMountStartsOnlyWithData: a late disk with the member's data starts it, and an empty disk does not.
+// TestMountStartsOnlyWithData: a late disk with the member's data starts it, and an empty disk does not. In rescue mode, no disk does.
 func TestMountStartsOnlyWithData(t *testing.T) {
 	h := bootHosts(t, 1)[0]
 	run(t, "cp", makePackage(t), h.root+"/tmp/kontiki.deb")
@@ -82,6 +82,10 @@ func TestMountStartsOnlyWithData(t *testing.T) {
 	mount("/var/lib/disk")
 	contains(t, h.run("kontiki ctl get key"), "kept")
 	h.run("systemctl disable kontiki")
+	mount("/var/lib/disk")
+	h.run("! systemctl is-active kontiki")
+	// As in rescue mode, which would also end the test's session.
+	h.run("systemctl enable kontiki; systemctl stop multi-user.target")
 	mount("/var/lib/disk")
 	h.run("! systemctl is-active kontiki")
 }
