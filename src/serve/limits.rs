@@ -47,9 +47,9 @@ pub const EDGE_CONNECTION_BYTES: usize = 4 * KIB as usize;
 pub const EDGE_TLS_BYTES: usize = 8 * KIB as usize;
 /// Further memory of an HTTP/1.1 connection during a request, without its body.
 pub const EDGE_HTTP1_REQUEST_BYTES: usize = 28 * KIB as usize;
-/// The same after the head of a stream, with its call.
+/// Further memory of an HTTP/1.1 connection and its call, after the head of a stream.
 pub const EDGE_HTTP1_STREAM_BYTES: usize = 4 * KIB as usize;
-/// The same after an upgrade.
+/// Further memory of a connection after its upgrade to a WebSocket.
 pub const EDGE_WEBSOCKET_BYTES: usize = 6 * KIB as usize;
 /// Divisor for the part of their share that connections with one lasting stream leave to others.
 pub const EDGE_STREAMS_RESERVE_DIVISOR: u64 = 16;

@@ -470,9 +470,9 @@ struct Collector {
     sorted: BTreeMap<(Rank, Key), Ranked>,
     /// Size of the values in `sorted` that are expanded.
     expanded_bytes: usize,
-    /// Most of that at any time, as measured before the sort.
+    /// Peak of `expanded_bytes`, as measured before the sort.
     expanded_bytes_max: usize,
-    /// The same with the plain values, which are shared with the keyspace.
+    /// Peak size of the compared values, with the plain ones that the keyspace shares.
     compared_bytes_max: usize,
     /// Whether a single key may be too large.
     limits_single_key: bool,
@@ -648,7 +648,7 @@ impl Rank {
 #[derive(Clone, Debug)]
 enum Ranked {
     Version(Record, Bases),
-    /// Its size in the response. A cursor may wait for long, so it must not keep values alive that it has not booked.
+    /// Size of the version in the response. A cursor may wait for long, so it must not keep values alive that it has not booked.
     Measured(usize),
 }
 
