@@ -611,8 +611,7 @@ pub struct ShardStatus {
     pub id: ShardId,
     /// Empty for the root shard.
     pub prefix: String,
-    pub revision: i64,
-    pub status: Status,
+    pub figures: Figures,
 }
 
 /// A member's own view of itself and the cluster.

@@ -95,18 +95,14 @@ pub fn shards_response(
     header: Option<ResponseHeader>,
     shards: Vec<ShardStatus>,
 ) -> pb::ShardsResponse {
-    let message = |ShardStatus {
-                       id,
-                       prefix,
-                       revision,
-                       status,
-                   }| pb::Shard {
-        id: id.0,
-        prefix,
-        leader: status.leader.0,
-        revision,
-        db_size: status.db_size_bytes,
-        is_learner: status.is_learner,
+    let message = |shard: ShardStatus| pb::Shard {
+        id: shard.id.0,
+        prefix: shard.prefix,
+        leader: shard.figures.status.leader.0,
+        revision: shard.figures.revision.cast_signed(),
+        db_size: shard.figures.status.db_size_bytes,
+        is_learner: shard.figures.status.is_learner,
+        db_size_max: shard.figures.size_bytes_max().cast_signed(),
     };
     pb::ShardsResponse {
         header,

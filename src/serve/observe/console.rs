@@ -54,7 +54,10 @@ impl Console {
 
     /// Returns `None` if the root shard was too busy to give its figures.
     pub(crate) fn state(&self, mut gathered: Gathered, metrics: &Metrics) -> Option<Value> {
-        metrics.coarse.figures(&mut gathered.figures);
+        let shards = gathered.figures.iter_mut();
+        metrics
+            .coarse
+            .figures(shards.map(|(shard, it)| (*shard, it)));
         let (own, figures) = (gathered.identity.member, &gathered.figures);
         let (_, root) = figures.iter().find(|(shard, _)| *shard == ShardId::ROOT)?;
         let facts = facts(&gathered, root, metrics);

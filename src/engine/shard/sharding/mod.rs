@@ -108,8 +108,7 @@ impl Shard {
         ShardStatus {
             id: self.id(),
             prefix: self.settings.prefixes.text(self.id()).to_owned(),
-            revision: self.state.keyspace.committed_revision(),
-            status: self.status(),
+            figures: self.figures(),
         }
     }
 }

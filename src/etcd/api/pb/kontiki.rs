@@ -139,6 +139,9 @@ pub struct Shard {
     pub db_size: i64,
     #[prost(bool, tag = "6")]
     pub is_learner: bool,
+    /// Size that db_size can reach within the quota and the memory budget of this member.
+    #[prost(int64, tag = "7")]
+    pub db_size_max: i64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UsageRequest {

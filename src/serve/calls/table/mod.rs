@@ -656,7 +656,7 @@ impl<S: Sink> Calls<S> {
                     self.has_sampled |= sampled.observe(&answered, &self.edge.config.milestones);
                 }
                 (call.message, call.executed) = (None, Some((begun, self.now)));
-                let response = match answer.result {
+                let mut response = match answer.result {
                     Ok(response) => response,
                     Err(Refusal::TooManyRequests) => return self.refuse(slot, SHARD_FULL),
                     Err(refusal) => return self.end(slot, &refusal.into()),
@@ -665,6 +665,9 @@ impl<S: Sink> Calls<S> {
                     RARE.lease_seconds.observe(ttl_seconds as f64);
                 } else if matches!(response, Response::Compact) {
                     self.note_partial(slot, PartialCall::Compaction);
+                } else if let Response::Shards(shards) = &mut response {
+                    let figures = shards.iter_mut().map(|it| (it.id, &mut it.figures));
+                    self.edge.coarse.figures(figures);
                 }
                 if is_large {
                     return self.begin_large(slot, answer.header, response);

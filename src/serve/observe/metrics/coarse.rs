@@ -31,9 +31,9 @@ const NAMES: [&str; 5] = [
     "process_resident_memory_bytes",
 ];
 
-/// Published values. Only background threads take the lock.
+/// Published values. Background threads share one instance, and each core has its own.
 #[derive(Debug, Default)]
-pub(in crate::observe) struct Coarse(Mutex<Published>);
+pub(crate) struct Coarse(Mutex<Published>);
 
 #[derive(Debug, Default)]
 struct Published {
@@ -51,16 +51,16 @@ struct Step {
 }
 
 impl Coarse {
-    /// Replaces the sizes in `figures`, and notes whether authentication is on.
-    pub(in crate::observe) fn figures(&self, figures: &mut [(ShardId, Figures)]) {
+    /// Replaces the sizes in `figures`, and notes whether authentication is on. The root shard comes first.
+    pub(crate) fn figures<'a>(&self, figures: impl Iterator<Item = (ShardId, &'a mut Figures)>) {
         let mut published = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, root)) = figures.iter().find(|(shard, _)| *shard == ShardId::ROOT) {
-            published.is_exact = !root.is_auth_enabled;
-        }
-        if published.is_exact {
-            return;
-        }
         for (shard, figures) in figures {
+            if shard == ShardId::ROOT {
+                published.is_exact = !figures.is_auth_enabled;
+            }
+            if published.is_exact {
+                return;
+            }
             for (name, bytes) in [
                 ("stored", &mut figures.stored_bytes),
                 ("freeable", &mut figures.freeable_bytes),

@@ -3,7 +3,7 @@
 //! A background thread makes the page of the shard's figures, the counters of all cores, and `io::meters`.
 
 mod calls;
-mod coarse;
+pub(crate) mod coarse;
 mod process;
 mod rare;
 
@@ -101,7 +101,8 @@ impl Metrics {
 
     /// Returns the page. Reads files of `/proc`, so it must not run on a core. A shard that is overloaded gives no figures.
     pub(crate) fn page(&self, own: MemberId, figures: &mut [(ShardId, Figures)]) -> String {
-        self.coarse.figures(figures);
+        self.coarse
+            .figures(figures.iter_mut().map(|(shard, it)| (*shard, it)));
         let mut sheet = self.sheet(own, figures);
         sheet.add_all(&[], self.client_rows());
         for (share, name) in Share::ALL {

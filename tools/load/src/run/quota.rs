@@ -12,6 +12,7 @@ use std::time::Duration;
 use kontiki_client::in_parallel;
 use kontiki_client::metrics::label;
 use kontiki_harness::messages::StatusResponse;
+use kontiki_harness::messages::pb::kontiki::Shard;
 
 use super::{Reached, RunError, RunSpec, Survey};
 use crate::report::Unit;
@@ -107,13 +108,19 @@ impl Gauge {
         Err(Refusal::Full { name, size, quota })
     }
 
-    /// Uses the status only where there are no metrics, because it has neither the memory budget nor single shards.
+    /// Prefers the metrics, which count the keys. The status comes last: it has neither the memory budget nor single shards.
     fn space(&self, member: &Reached, has_metrics: &AtomicBool) -> Option<Space> {
         let page = self.access.metrics(&member.endpoint);
         let page = page.filter(|_| self.survey.relay().is_none());
         let space = page.and_then(|page| Space::of_metrics(&page, self.shard.as_deref()));
         if has_metrics.fetch_or(space.is_some(), SeqCst) || space.is_some() {
             return space;
+        }
+        if self.survey.relay().is_none() {
+            let shards = member.shards(&self.access, CALL_TIME_MAX).ok()?;
+            if let Some(space) = Space::of_shards(&shards, &self.workload.prefix) {
+                return Some(space);
+            }
         }
         let status = (self.access).call(&member.endpoint, Method::Status, &(), CALL_TIME_MAX);
         Some(Space::of_status(&status.ok()?))
@@ -131,6 +138,17 @@ impl Space {
             quota_bytes: value("etcd_server_quota_backend_bytes")?,
             size_bytes: value("etcd_mvcc_db_total_size_in_bytes")?,
             key_count: value("etcd_debugging_mvcc_keys_total"),
+        })
+    }
+
+    fn of_shards(shards: &[Shard], prefix: &str) -> Option<Space> {
+        // The root shard comes first, and has the empty prefix.
+        let shard = shards.iter().rfind(|it| prefix.starts_with(&it.prefix))?;
+        (shard.db_size_max > 0).then_some(Space {
+            program: "kontiki",
+            quota_bytes: shard.db_size_max as f64,
+            size_bytes: shard.db_size as f64,
+            key_count: None,
         })
     }
 

@@ -83,14 +83,23 @@ impl Reached {
         access: &Access,
         time_max: Duration,
     ) -> Result<Vec<Shard>, CallError> {
+        let mut shards = self.shards(access, time_max)?;
+        shards.retain(|shard| shard.id != 0);
+        Ok(shards)
+    }
+
+    /// Returns all shards; none unless the server is a Kontiki.
+    pub(super) fn shards(
+        &self,
+        access: &Access,
+        time_max: Duration,
+    ) -> Result<Vec<Shard>, CallError> {
         match access.call::<ShardsResponse>(&self.endpoint, Method::Shards, &(), time_max) {
             Err(CallError::Refused {
                 code: UNIMPLEMENTED,
                 ..
             }) => Ok(Vec::new()),
-            response => Ok(Vec::from_iter(
-                response?.shards.into_iter().filter(|shard| shard.id != 0),
-            )),
+            response => Ok(response?.shards),
         }
     }
 

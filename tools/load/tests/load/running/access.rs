@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use kontiki_harness::server::{etcd_program, kontiki_program};
+use kontiki_harness::server::{etcd_program, free_port, kontiki_program};
 
 use super::{Cluster, PASSWORD, contains, exits};
 
@@ -172,6 +172,31 @@ fn loads_stop_before_the_quota_of_etcd() {
     let cluster = with_small_quota(&etcd_program(), &[]);
     let mut load = cluster.load("put --total 10000 --value-size 3000");
     check_stops(&cluster, &mut load, "k");
+}
+
+/// Goal: if the client port serves no metrics, a load still stops before the memory budget and before its shard's quota.
+#[test]
+fn loads_stop_without_metrics() {
+    let start = |flags: &[&str]| {
+        let port = free_port().expect("a port");
+        let pages = format!("--listen-client-http-urls=http://127.0.0.1:{port}");
+        Cluster::start_with(1, false, &[flags, &[&pages]].concat())
+    };
+    let large = "put --keys 10 --value-size 100000";
+    let cluster = start(&["--memory-budget-bytes=67108864"]);
+    cluster.measure(&format!("{large} --total 200"));
+    check_stops(
+        &cluster,
+        &mut cluster.load(&format!("{large} --total 1000")),
+        "k",
+    );
+
+    let quota = format!("--quota-backend-bytes={QUOTA_BYTES}");
+    let cluster = start(&[&quota, "--shard-prefixes=/a/,/b/"]);
+    for prefix in ["/", "/a/"] {
+        let mut load = cluster.load(&format!("{large} --total 1000 --prefix {prefix}"));
+        check_stops(&cluster, &mut load, prefix);
+    }
 }
 
 /// Goal: if other clients have filled the quota of any shard, the commands that `clean` prints make it writable.
