@@ -99,7 +99,10 @@ pub(crate) fn run(spec: &Spec, stop: &AtomicBool) -> Result<(), Failure> {
         },
         PAGES_MAX * spans.len()
     ));
-    let (prefixes, totals) = (Prefixes::new(spec.depth), Totals::default());
+    let (prefixes, totals) = (
+        Prefixes::new(spec.depth, spec.prefix.len()),
+        Totals::default(),
+    );
     let mut capture = Capture {
         spec,
         survey,
@@ -120,7 +123,7 @@ pub(crate) fn run(spec: &Spec, stop: &AtomicBool) -> Result<(), Failure> {
     observed.map_err(|error| format!("cannot capture: {}; {remedy}", shown(&error.to_string())))?;
 
     let (mut gaps, totals) = (capture.gaps, &capture.totals);
-    let named = Named::new(capture.prefixes.all);
+    let named = Named::new(capture.prefixes.all, spec.prefix.len());
     if capture.prefixes.has_overflowed || named.has_overflowed {
         gaps.push(
             "the prefixes beyond the limit count as (other); lower --depth, or add --prefix".into(),
@@ -321,8 +324,9 @@ impl Capture<'_> {
                     "the watch has lagged by over {LAG_MAX:?}, so writes are missing; capture nearer to the cluster, or add --prefix"
                 )));
             }
-            // etcd drops this request while the watch lags.
-            if Instant::now() >= next_request {
+            // etcd drops this request while the watch lags, and older versions respond ahead of the queued events.
+            let is_needed = self.heard.elapsed() >= WAIT_MAX || self.spans.len() > 1;
+            if is_needed && Instant::now() >= next_request {
                 let request_union = Some(RequestUnion::ProgressRequest(WatchProgressRequest {}));
                 client.send(&WatchRequest { request_union }, false)?;
                 next_request = Instant::now() + WAIT_MAX;

@@ -2,7 +2,7 @@
 //!
 //! A part of a key may belong to one record, as a token or an address does, and the file must not show it. So a part is
 //! named only if several keys share it, and if it reads like a word. Hidden prefixes count for their nearest named
-//! parent, except the busy ones, which get a number: `/sessions/(1)`.
+//! parent, except the busy ones, which get a number: `/sessions/(1)`. The parts of `--prefix` are always named.
 
 use std::collections::BTreeMap;
 
@@ -17,6 +17,8 @@ const DIGITS_MAX: usize = 3;
 const CONSONANT_RUN_MAX: usize = 5;
 /// A random part may read like a word by chance. So if over this share of a prefix's parts are no words, none is named.
 const RANDOM_SHARE_MAX: f64 = 0.5;
+/// More parts below one prefix are records, however they read.
+const SIBLINGS_MAX: f64 = 200.0;
 /// Share of its parent's writes, written bytes or reads from which a hidden prefix is busy.
 const BUSY_SHARE_MIN: f64 = 0.1;
 /// Fewer writes are only a record's creation and deletion. Fewer reads may be the capture's own, scaled up from a sample.
@@ -31,9 +33,11 @@ pub(super) struct Named {
     pub(super) has_overflowed: bool,
 }
 
-/// Returns the beginning of a prefix up to its first part that is no word.
-pub(super) fn words_of(prefix: &[u8]) -> &[u8] {
-    let words = levels(prefix).take_while(|(parent, level)| is_word(&level[parent.len()..]));
+/// Returns the beginning of a prefix up to its first part that is no word, and not within the first `given_bytes`.
+pub(super) fn words_of(prefix: &[u8], given_bytes: usize) -> &[u8] {
+    let words = levels(prefix).take_while(|(parent, level)| {
+        level.len() <= given_bytes || is_word(&level[parent.len()..])
+    });
     words.last().map_or(&[], |(_, level)| level)
 }
 
@@ -72,24 +76,30 @@ fn is_word(part: &[u8]) -> bool {
 }
 
 /// Returns the beginning of each prefix that may be named.
-fn shown(all: &BTreeMap<Vec<u8>, Seen>) -> Vec<String> {
+fn shown(all: &BTreeMap<Vec<u8>, Seen>, given_bytes: usize) -> Vec<String> {
     let mut key_counts = BTreeMap::<_, usize>::new();
     for (prefix, seen) in all {
         for level in levels(prefix) {
             *key_counts.entry(level).or_default() += seen.first_keys.len();
         }
     }
-    // For each parent: the number of its parts, and of those that are no words.
+    // For each parent: the number of its parts, and of the random ones. A domain such as `cilium.io` is not random.
     let mut parts = BTreeMap::<_, (f64, f64)>::new();
     for (parent, level) in key_counts.keys() {
         let (count, random) = parts.entry(*parent).or_default();
         *count += 1.0;
-        *random += f64::from(!is_word(&level[parent.len()..]));
+        *random += f64::from(
+            !level[parent.len()..]
+                .split(|byte| *byte == b'.')
+                .all(is_word),
+        );
     }
     let name = |prefix| {
-        let named = levels(words_of(prefix)).take_while(|level| {
+        let named = levels(words_of(prefix, given_bytes)).take_while(|level| {
             let (count, random) = parts[level.0];
-            key_counts[level] >= SHARING_KEYS_MIN && random <= RANDOM_SHARE_MAX * count
+            let is_among_records = count > SIBLINGS_MAX || random > RANDOM_SHARE_MAX * count;
+            level.1.len() <= given_bytes
+                || key_counts[level] >= SHARING_KEYS_MIN && !is_among_records
         });
         named
             .last()
@@ -116,9 +126,9 @@ fn is_busy(seen: &Seen, [all_writes, all_bytes, all_reads]: [f64; 3]) -> bool {
 }
 
 impl Named {
-    pub(super) fn new(all: BTreeMap<Vec<u8>, Seen>) -> Named {
+    pub(super) fn new(all: BTreeMap<Vec<u8>, Seen>, given_bytes: usize) -> Named {
         let mut parents = BTreeMap::<_, Vec<_>>::new();
-        for (name, (prefix, seen)) in shown(&all).into_iter().zip(all) {
+        for (name, (prefix, seen)) in shown(&all, given_bytes).into_iter().zip(all) {
             let is_hidden = name.len() < prefix.len();
             parents.entry(name).or_default().push((is_hidden, seen));
         }
@@ -157,6 +167,37 @@ impl Named {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Goal: domains do not hide their siblings, `--prefix` is always named, and no part is named among hundreds.
+    #[test]
+    fn siblings() {
+        let check = |prefixes: &str, given: &str, expected: &[&str]| {
+            let seen = || Seen {
+                first_keys: (0..SHARING_KEYS_MIN as u64).collect(),
+                ..Seen::default()
+            };
+            let all = prefixes.split_whitespace().map(|it| (it.into(), seen()));
+            let mut names = shown(&all.collect(), given.len());
+            names.dedup();
+            assert_eq!(names, expected);
+        };
+        check(
+            "/r/cilium.io/ /r/k3s.cattle.io/ /r/pods/",
+            "",
+            &["/r/", "/r/pods/"],
+        );
+        check("/kubernetes.io/pods/", "", &[""]);
+        check(
+            "/kubernetes.io/pods/",
+            "/kubernetes.io/",
+            &["/kubernetes.io/pods/"],
+        );
+        check(
+            &String::from_iter((0..300).map(|id| format!("/s/{id}/ "))),
+            "",
+            &["/s/"],
+        );
+    }
 
     /// Goal: usual names are words, and tokens, ids and addresses are not.
     #[test]

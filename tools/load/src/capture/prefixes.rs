@@ -24,6 +24,8 @@ const PREFIX_BYTES_MAX: usize = 256;
 
 pub(super) struct Prefixes {
     depth: usize,
+    /// Length of `--prefix`.
+    given_bytes: usize,
     /// Prefix of the keys that the sample skips after its last page.
     skipped: Vec<u8>,
     counted_key_count: usize,
@@ -131,9 +133,10 @@ fn compressed_bytes(value: &[u8], base: &[u8]) -> f64 {
 }
 
 impl Prefixes {
-    pub(super) fn new(depth: usize) -> Prefixes {
+    pub(super) fn new(depth: usize, given_bytes: usize) -> Prefixes {
         Prefixes {
             depth,
+            given_bytes,
             skipped: Vec::new(),
             counted_key_count: 0,
             all: BTreeMap::from([Default::default()]),
@@ -156,7 +159,10 @@ impl Prefixes {
     fn of(&mut self, prefix: &[u8]) -> &mut Seen {
         let limits = [
             (prefix, TRACKED_MAX),
-            (words_of(prefix), TRACKED_MAX + PREFIXES_MAX),
+            (
+                words_of(prefix, self.given_bytes),
+                TRACKED_MAX + PREFIXES_MAX,
+            ),
         ];
         let fitting = (limits.into_iter())
             .find(|(it, max)| self.all.len() < *max || self.all.contains_key(*it));
@@ -169,12 +175,12 @@ impl Prefixes {
     /// Like [`Self::prefix_of`], but among many siblings that are no words, a key counts as one of their parent.
     fn sampled_prefix_of<'k>(&self, key: &'k [u8]) -> (&'k [u8], bool) {
         let (prefix, is_full) = self.prefix_of(key);
-        let parent = words_of(prefix);
+        let parent = words_of(prefix, self.given_bytes);
         let siblings = self
             .all
             .range(parent.to_vec()..)
             .take_while(|it| it.0.starts_with(parent));
-        let mut records = siblings.filter(|it| words_of(it.0) == parent);
+        let mut records = siblings.filter(|it| words_of(it.0, self.given_bytes) == parent);
         if parent != prefix && records.nth(SAMPLED_SIBLINGS_MAX).is_some() {
             return (parent, false);
         }
@@ -259,10 +265,11 @@ impl Prefixes {
         let longer = [name, b"k"].concat();
         let (prefix, _) = self.prefix_of(&longer);
         let is_tracked = self.all.contains_key(prefix);
-        if let Some(seen) = self
-            .all
-            .get_mut(if is_tracked { prefix } else { words_of(prefix) })
-        {
+        if let Some(seen) = self.all.get_mut(if is_tracked {
+            prefix
+        } else {
+            words_of(prefix, self.given_bytes)
+        }) {
             seen.reads += count as f64;
         }
     }
@@ -275,7 +282,7 @@ mod tests {
     /// Goal: a prefix has at most its depth, and is never a whole key.
     #[test]
     fn prefixes() {
-        let of = |key: &'static str| Prefixes::new(2).prefix_of(key.as_bytes()).0;
+        let of = |key: &'static str| Prefixes::new(2, 0).prefix_of(key.as_bytes()).0;
         let keys = ["/a/b/c/d", "a/b/c", "/a/b", "/a/b/", "/a", "/", "secret"];
         assert_eq!(
             keys.map(of),
