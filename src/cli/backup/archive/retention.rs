@@ -68,7 +68,7 @@ impl Archive {
         names.retain(
             |name| !matches!(name, Name::Part { taken_ms, .. } if Some(*taken_ms) == unfinished_ms),
         );
-        let removal = Removal {
+        let mut removal = Removal {
             names: names.clone(),
             removed_count: 0,
             tries_batches: true,
@@ -78,11 +78,14 @@ impl Archive {
         };
         let is_kept = |name| catalog.names.contains(&name) && names.binary_search(&name).is_err();
         let expire = || self.update_index(|index| index.expire(begin, is_kept));
-        // A full archive has room for the index only after a removal.
-        let expired = expire();
-        let removal = self.remove_some(removal)?;
-        expired.or_else(|_| expire())?;
-        Ok(removal)
+        // A full archive has room for the index only after some steps.
+        while let Err(error) = expire() {
+            if removal.is_done() {
+                return Err(error);
+            }
+            removal = self.remove_some(removal)?;
+        }
+        self.remove_some(removal)
     }
 
     /// Makes one step of a removal.

@@ -213,6 +213,8 @@ impl Follower<'_> {
         }
         let mut retry = SNAPSHOT_RETRY;
         loop {
+            // The snapshot passes through a directory archive, which expired objects may have filled.
+            self.make_room(None);
             let first = self.take_snapshot(source, || self.is_stopping())?;
             let begun = now();
             id_max = first.snapshot.taken_ms.max(id_max + 1);

@@ -164,7 +164,7 @@ impl Follower<'_> {
         }: &Checked,
         is_over: impl Fn() -> bool,
     ) -> Option<Manifest> {
-        let is_over = self.making_room(Some(snapshot.taken_ms), is_over);
+        let gives_up = self.making_room(Some(snapshot.taken_ms), &is_over);
         let mut shards = Vec::new();
         for (position, file) in snapshot.positions.iter().zip(&snapshot.files) {
             let write = |part| {
@@ -177,7 +177,7 @@ impl Follower<'_> {
                 self.archive.write_part(name, file, part)
             };
             let mut count = 0;
-            while self.retry("cannot store a snapshot", &is_over, || write(count))? {
+            while self.retry("cannot store a snapshot", &gives_up, || write(count))? {
                 count += 1;
                 // A small snapshot is completed, so that a short run leaves a backup.
                 if count > 1 && is_over() {
@@ -230,15 +230,21 @@ impl Follower<'_> {
         is_over: impl Fn() -> bool,
     ) -> impl Fn() -> bool {
         move || {
-            if !self.is_stopping() {
-                let unfinished = lock(&self.removal).take();
-                if let Some(removal) = unfinished {
-                    self.note_step(self.archive.remove_some(removal));
-                } else if self.needs_room.load(Relaxed) && now() >= *lock(&self.prune_due) {
-                    self.prune(unfinished_ms);
-                }
-            }
+            self.make_room(unfinished_ms);
             is_over()
+        }
+    }
+
+    /// Makes one step of a removal, if one is under way or due.
+    pub(super) fn make_room(&self, unfinished_ms: Option<i64>) {
+        if self.is_stopping() {
+            return;
+        }
+        let unfinished = lock(&self.removal).take();
+        if let Some(removal) = unfinished {
+            self.note_step(self.archive.remove_some(removal));
+        } else if self.needs_room.load(Relaxed) && now() >= *lock(&self.prune_due) {
+            self.prune(unfinished_ms);
         }
     }
 

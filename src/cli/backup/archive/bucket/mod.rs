@@ -239,7 +239,7 @@ impl Bucket {
         let objects: String = names.iter().map(object).collect();
         let body = format!("<Delete>{objects}<Quiet>true</Quiet></Delete>");
         let digest = BASE64_STANDARD.encode(Md5::digest(&body));
-        let response = self.request("", PAGE_BYTES_MAX, false, |credentials, _| {
+        let response = self.request("", PAGE_BYTES_MAX, true, |credentials, _| {
             let url = rusty_s3::signing::sign(
                 &jiff::Timestamp::from_millisecond(wall_ms()).unwrap_or_default(),
                 Method::Post,
