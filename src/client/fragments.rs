@@ -28,7 +28,7 @@ pub(crate) struct Fragments {
 
 impl Fragments {
     /// Takes the next bytes of the stream. Adds each response or fragment that they complete to `messages`.
-    /// `size_bytes_max` limits the head and one event.
+    /// `size_bytes_max` limits the head together with an incomplete field.
     pub(crate) fn take(
         &mut self,
         data: &[u8],

@@ -419,7 +419,13 @@ impl ChangeStream {
             Ok(read) => read,
             Err(ClientError::Late) => return self.note_silence(watch).map(|()| true),
             Err(error) if is_unsendable(&error) => {
-                return Err(Break::Unsendable(self.position.revision).into());
+                let revision = self.position.revision;
+                // A new snapshot needs no comparison, so its last revisions are skipped like compacted ones.
+                if self.is_fresh && !watch.is_verified && self.floor < revision {
+                    self.floor = revision;
+                    return Ok(false);
+                }
+                return Err(Break::Unsendable(revision).into());
             }
             Err(error) => return Err(Failure::from(error).into()),
         };

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"path/filepath"
+	"regexp"
 	"slices"
 	"testing"
 
@@ -114,5 +116,14 @@ func TestUnsendableChanges(t *testing.T) {
 	t.Cleanup(proxy.Stop)
 	backup := m.follow(listener.Addr().String())
 	backup.await(t, m.commit(source, clientv3.OpPut("large", member.RandomValue(2*responseBytesMax))))
-	backup.await(t, m.commit(source, clientv3.OpPut(lastKey, "")))
+	for range 3 {
+		backup.await(t, m.commit(source, clientv3.OpPut(lastKey, "")))
+	}
+	timelines := map[string]bool{}
+	for _, path := range member.Must(filepath.Glob(backup.archive + "/[0-9]*")) {
+		timelines[regexp.MustCompile(`^\d+`).FindString(filepath.Base(path))] = true
+	}
+	if len(timelines) != 2 {
+		t.Errorf("the timelines are %v", timelines)
+	}
 }
