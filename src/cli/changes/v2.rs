@@ -33,6 +33,8 @@ pub(crate) fn hidden_paths(
         );
         let (status, body) = source.get_until_silent(&wait, HISTORY_SILENCE_MAX)?;
         if status == 200 && body.is_empty() {
+            // A paused source is silent too.
+            source.form("GET", "/version", "")?;
             return Ok(Some(paths));
         }
         let node = &serde_json::from_str::<Value>(&body).unwrap_or_default()["node"];

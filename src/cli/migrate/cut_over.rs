@@ -16,6 +16,7 @@ use super::target::Target;
 use super::{check_no_v2_keys, history, may_have_v2_keys, note};
 use crate::changes::stream::read_header;
 use crate::terminal::failure::{Failure, Outcome};
+use crate::terminal::output::print_error;
 use crate::terminal::{print, print_line, read_line};
 
 /// Time of a round of catching up that no further round needs to shorten.
@@ -42,7 +43,7 @@ Remove --migrate-from from the members at their next restart.";
 
 const LATE_V2_KEYS: &str = "\
 the source may have keys of the v2 API, which the new cluster lacks: copy them with `kontiki ctl copy-v2`, and only
-then stop the source";
+then stop the source. `kontiki migrate finish --without-v2` prints the last steps";
 
 /// Checks of `finish` that its flags have left on.
 #[derive(Clone, Copy)]
@@ -52,8 +53,28 @@ pub(super) struct Checks {
 }
 
 pub(super) fn finish(
-    mut target: Target,
+    target: Target,
     mut source: Client,
+    is_confirmed: bool,
+    checks: Checks,
+    hold_max: Duration,
+) -> Outcome {
+    promote(target, &mut source, is_confirmed, checks, hold_max)?;
+    // The first v2 key may have been written since the first check. Clients must not wait for this one.
+    match checks.v2.then(|| may_have_v2_keys(&mut source)) {
+        Some(Ok(true)) => return Err(Failure::error(LATE_V2_KEYS)),
+        Some(Err(error)) => print_error(format!(
+            "Warning: cannot check the source for keys of the v2 API: {error}"
+        )),
+        Some(Ok(false)) | None => {}
+    }
+    print_line(STOP_SOURCE)
+}
+
+/// Succeeds once the new cluster serves, also through an earlier command.
+fn promote(
+    mut target: Target,
+    source: &mut Client,
     is_confirmed: bool,
     checks: Checks,
     hold_max: Duration,
@@ -61,17 +82,17 @@ pub(super) fn finish(
     let Some(state) = unfinished_state(&mut target)? else {
         return Ok(());
     };
-    history::bind_source(&mut source, &state)?;
-    let members = members::survey(&mut target.client, Some(&mut source), &state)?;
+    history::bind_source(source, &state)?;
+    let members = members::survey(&mut target.client, Some(source), &state)?;
     if let Err(error) = members::check_none_elsewhere(&members) {
         // After another command's promotion, the members respond themselves.
         return unfinished_state(&mut target)?.map_or(Ok(()), |_| Err(error));
     }
     if state.phase() == MigrationPhase::Following {
         if checks.v2 {
-            check_no_v2_keys(&mut source)?;
+            check_no_v2_keys(source)?;
         }
-        members::warn_of_clients(&mut source, &mut target.client);
+        members::warn_of_clients(source, &mut target.client);
     }
     confirm(FINISH_WARNING, is_confirmed)?;
     if state.phase() == MigrationPhase::Holding {
@@ -81,14 +102,9 @@ pub(super) fn finish(
     let prepared = prepare(&mut copier, checks.hashes, hold_max);
     let error = match prepared.and_then(|()| cut(&mut copier)) {
         Ok(revision) => {
-            print_line(format!(
+            return print_line(format!(
                 "The new cluster serves, after revision {revision} of the source.\n{ROOT_PASSWORD}"
-            ))?;
-            // The first v2 key may have been written since the first check. Clients must not wait for this one.
-            if checks.v2 && may_have_v2_keys(&mut source).unwrap_or(true) {
-                return Err(Failure::error(LATE_V2_KEYS));
-            }
-            return print_line(STOP_SOURCE);
+            ));
         }
         Err(error) => error,
     };
@@ -182,7 +198,7 @@ fn hold(target: &mut Target) -> Outcome<MigrationResponse> {
 /// Promotes the copy as it is, if it is whole and the source is gone.
 pub(super) fn force(mut target: Target, source: Option<Client>, is_confirmed: bool) -> Outcome {
     let Some(state) = unfinished_state(&mut target)? else {
-        return Ok(());
+        return print_line(STOP_SOURCE);
     };
     if state.header.unwrap_or_default().revision < state.whole_from {
         return Err(Failure::error(MigrationRefusal::Partial));
@@ -273,9 +289,7 @@ fn unfinished_state(target: &mut Target) -> Outcome<Option<MigrationResponse>> {
 }
 
 fn print_finished() -> Outcome {
-    print_line(format!(
-        "The new cluster serves.\n{ROOT_PASSWORD}\n{STOP_SOURCE}"
-    ))
+    print_line(format!("The new cluster serves.\n{ROOT_PASSWORD}"))
 }
 
 fn alarm(action: AlarmAction, alarm_id: u64) -> AlarmRequest {

@@ -36,6 +36,8 @@ pub(crate) struct CopyV2 {
     flags: DestinationFlags,
 }
 
+const HIDDEN_REMEDY: &str = "To copy what listings show, give each name that begins with \"_\" its own --path, and add --without-hidden";
+
 #[derive(Deserialize)]
 struct Listing {
     node: Node,
@@ -71,17 +73,23 @@ impl CopyV2 {
         let source = flags.client()?;
         let destination = self.flags.client(&self.destination, flags.clone())?;
         // An etcd lacks the call, and a user other than root may not make it.
-        let tree = download(&source).ok();
+        let tree = download(&source);
         let mut entries = Entries::new();
         for path in &self.path {
             let root = format!("/{}", path.trim_start_matches('/'));
             let root = root.trim_end_matches('/');
-            let node = read(&source, root.as_bytes(), tree.is_none())?.ok_or_else(|| {
+            let node = read(&source, root.as_bytes(), tree.is_err())?.ok_or_else(|| {
                 Failure::error(format!("{} has no v2 key {path:?}", source.endpoint()))
             })?;
             match &tree {
-                Some(tree) => add_items(&source, tree, root, &mut entries)?,
-                None => self.add_listing(&source, node, &mut entries)?,
+                Ok(tree) => add_items(&source, tree, root, &mut entries)?,
+                Err(error) if !self.without_hidden && node.dir && !is_etcd(&source) => {
+                    return Err(Failure::error(format!(
+                        "cannot read the exact tree of the source: {error}. Nothing was copied. Try again, with a --user \
+                         that has the role root. {HIDDEN_REMEDY}"
+                    )));
+                }
+                Err(_) => self.add_listing(&source, node, &mut entries)?,
             }
         }
         // The root always exists.
@@ -97,15 +105,11 @@ impl CopyV2 {
         if !may_hide {
             return Ok(());
         }
-        let hidden = is_etcd(source).then(|| hidden_paths(source, &path));
-        let hidden = hidden
-            .transpose()
-            .map_err(|error| no_response(source, &error))?;
-        let hidden = hidden.flatten().ok_or_else(|| {
+        let hidden = hidden_paths(source, &path).map_err(|error| no_response(source, &error))?;
+        let hidden = hidden.ok_or_else(|| {
             Failure::error(format!(
                 "cannot find all keys below \"{path}/\": the source lists no name that begins with \"_\", and its history \
-                 may lack some. Nothing was copied. Give each such key or directory its own --path, and add \
-                 --without-hidden. From a Kontiki, a --user with the role root copies all keys"
+                 may lack some. Nothing was copied. {HIDDEN_REMEDY}"
             ))
         })?;
         for path in hidden {
