@@ -20,13 +20,13 @@ use std::vec;
 
 use bytes::Bytes;
 use kontiki_engine::base::limits::SLICE_STEPS_MAX;
-use kontiki_engine::keyspace::apply::ApplyJob;
-use kontiki_engine::keyspace::effects::Effect;
-use kontiki_engine::keyspace::range::{RangeJob, RangeResult};
+use kontiki_engine::keyspace::read::range::{RangeJob, RangeResult};
 use kontiki_engine::keyspace::request::*;
 use kontiki_engine::keyspace::revision::View;
 use kontiki_engine::keyspace::steps::Steps;
-use kontiki_engine::keyspace::txn::{Plan, PlanJob};
+use kontiki_engine::keyspace::write::apply::ApplyJob;
+use kontiki_engine::keyspace::write::effects::Effect;
+use kontiki_engine::keyspace::write::txn::{Plan, PlanJob};
 use kontiki_engine::keyspace::{Keyspace, TruncateJob};
 use rkyv::rancor::Error;
 use rkyv::util::AlignedVec;

@@ -8,10 +8,10 @@ use std::sync::{LockResult, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use kontiki_engine::keyspace::Keyspace;
-use kontiki_engine::keyspace::apply::ApplyJob;
-use kontiki_engine::keyspace::effects::Effect;
-use kontiki_engine::keyspace::relocate::Relocation;
+use kontiki_engine::keyspace::reclaim::relocate::Relocation;
 use kontiki_engine::keyspace::steps::Steps;
+use kontiki_engine::keyspace::write::apply::ApplyJob;
+use kontiki_engine::keyspace::write::effects::Effect;
 use kontiki_runtime::io::heap;
 use rkyv::rancor::Error;
 

@@ -428,9 +428,9 @@ mod tests {
     use kontiki_engine::base::{ClusterId, MemberId, ShardId, Term};
     use kontiki_engine::checkpoint::{Origin, Writer};
     use kontiki_engine::keyspace::Keyspace;
-    use kontiki_engine::keyspace::apply::ApplyJob;
-    use kontiki_engine::keyspace::state::StateWalk;
     use kontiki_engine::keyspace::steps::Steps;
+    use kontiki_engine::keyspace::walk::state::StateWalk;
+    use kontiki_engine::keyspace::write::apply::ApplyJob;
     use kontiki_engine::shard::held::Held;
 
     use super::*;

@@ -15,8 +15,8 @@ use kontiki_engine::base::{
 use kontiki_engine::checkpoint::Source;
 use kontiki_engine::keyspace::Keyspace;
 use kontiki_engine::keyspace::auth::AuthTable;
-use kontiki_engine::keyspace::digest::Digest;
-use kontiki_engine::keyspace::state::{StateBuilder, StateMark};
+use kontiki_engine::keyspace::walk::state::{StateBuilder, StateMark};
+use kontiki_engine::keyspace::write::digest::Digest;
 use kontiki_engine::shard::event::{
     Admission, AlarmKind, Identity, KnownMembers, LogRead, Member as ShardMember,
 };

@@ -1,7 +1,7 @@
 //! Observation of a member after each event: its term as leader, its log, its committed state.
 
 use kontiki_engine::base::Index;
-use kontiki_engine::keyspace::events::{Event, EventReader};
+use kontiki_engine::keyspace::read::events::{Event, EventReader};
 use kontiki_engine::keyspace::revision::Revision;
 use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::raft::Role;

@@ -12,10 +12,10 @@ use kontiki_engine::base::limits::BACKUPS_MAX;
 use kontiki_engine::keyspace::auth::AuthTable;
 use kontiki_engine::keyspace::leases::StoredLease;
 use kontiki_engine::keyspace::revision::Revision;
-use kontiki_engine::keyspace::state::StateVersion;
 use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::keyspace::v2::Walk;
-use kontiki_engine::keyspace::version_scan::{
+use kontiki_engine::keyspace::walk::state::StateVersion;
+use kontiki_engine::keyspace::walk::version_scan::{
     Hashed, ScanJob, ScanRequest, ScanResponse, VersionScan,
 };
 use kontiki_engine::shard::Shard;

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_engine::base::limits::CHANGES_BYTES_MAX;
-use kontiki_engine::keyspace::compact::Pin;
-use kontiki_engine::keyspace::events::{ChangedKeys, Event, EventsCompacted};
+use kontiki_engine::keyspace::read::events::{ChangedKeys, Event, EventsCompacted};
+use kontiki_engine::keyspace::reclaim::compact::Pin;
 use kontiki_engine::keyspace::request::KeyRange;
 use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::shard::Shard;

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use kontiki_engine::keyspace::copy::Version;
+use kontiki_engine::keyspace::write::copy::Version;
 use kontiki_etcd::backup::import::{self, ImportError};
 use kontiki_etcd::backup::records::{Record, RecordKey};
 

@@ -8,10 +8,10 @@ use crate::base::limits::CHECKPOINT_BLOCK_BYTES;
 use crate::base::{ClusterId, Index, LeaseId, ShardId, Term};
 use crate::frame::fields::{put, u16_at, u32_at, u64_at};
 use crate::keyspace::Form;
-use crate::keyspace::digest::Digest;
 use crate::keyspace::leases::{Grant, StoredLease};
 use crate::keyspace::revision::Revision;
-use crate::keyspace::state::{StateMark, StateVersion};
+use crate::keyspace::walk::state::{StateMark, StateVersion};
+use crate::keyspace::write::digest::Digest;
 
 /// Layout without packed values.
 const FORMAT_PLAIN: u32 = 1;

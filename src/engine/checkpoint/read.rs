@@ -9,9 +9,9 @@ use crate::checkpoint::format::{
     FORMAT_VERSION, HeaderError, Origin, Row, TABLE_LEASES, TABLE_V2, leases_of, parse_header,
 };
 use crate::checkpoint::scan::{Found, Scanner};
-use crate::keyspace::cold::MemoryUse;
-use crate::keyspace::state::{StateBuilder, StateError};
+use crate::keyspace::reclaim::cold::MemoryUse;
 use crate::keyspace::steps::Steps;
+use crate::keyspace::walk::state::{StateBuilder, StateError};
 use crate::keyspace::{KEY_OVERHEAD_BYTES, Keyspace, VERSION_OVERHEAD_BYTES, v2};
 
 /// Why bytes are not a checkpoint, or not the one that is wanted.
@@ -295,9 +295,9 @@ mod tests {
     use crate::base::{Index, Term};
     use crate::checkpoint::format::{BLOCK_BODY_BYTES, BLOCK_HEADER_BYTES, seal_block};
     use crate::checkpoint::write::{Block, Writer};
-    use crate::keyspace::apply::ApplyJob;
-    use crate::keyspace::effects::Effect;
-    use crate::keyspace::state::StateWalk;
+    use crate::keyspace::walk::state::StateWalk;
+    use crate::keyspace::write::apply::ApplyJob;
+    use crate::keyspace::write::effects::Effect;
 
     const CLUSTER: ClusterId = ClusterId(0xc1);
     const SHARD: ShardId = ShardId(2);

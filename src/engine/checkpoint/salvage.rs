@@ -13,8 +13,8 @@ use super::scan::{Found, ITEM_BYTES_MAX};
 use crate::base::Index;
 use crate::base::checksum::{Crc32c, flip_back};
 use crate::base::limits::{ENTRY_SIZE_BYTES_MAX, KIB};
-use crate::keyspace::state::check_version;
 use crate::keyspace::v2;
+use crate::keyspace::walk::state::check_version;
 
 /// Valid versions in a row that show the place of an item. Parts of a value may look like a few.
 const CONFIRMING_VERSIONS: usize = 8;
@@ -222,10 +222,10 @@ mod tests {
     use crate::checkpoint::format::{BLOCK_BODY_BYTES, ROW_HEAD_BYTES, VERSION_HEAD_BYTES};
     use crate::checkpoint::scan::Scanner;
     use crate::checkpoint::{Origin, Writer};
-    use crate::keyspace::digest::Digest;
     use crate::keyspace::revision::{FLOOR_NONE, Revision};
-    use crate::keyspace::state::{StateBuilder, StateMark, StateVersion, StateWalk};
     use crate::keyspace::steps::Steps;
+    use crate::keyspace::walk::state::{StateBuilder, StateMark, StateVersion, StateWalk};
+    use crate::keyspace::write::digest::Digest;
 
     const LAST: i64 = 400;
 

@@ -11,7 +11,7 @@ use crate::checkpoint::format::{
 };
 use crate::checkpoint::read::{CheckpointError, parse_origin};
 use crate::keyspace::Form;
-use crate::keyspace::state::StateVersion;
+use crate::keyspace::walk::state::StateVersion;
 
 /// The largest item: a key and its value, and the item's head.
 pub(super) const ITEM_BYTES_MAX: usize = VERSION_BYTES_MAX as usize;

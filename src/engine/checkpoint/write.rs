@@ -15,8 +15,8 @@ use crate::checkpoint::format::{
     put_lease, seal_block, write_end, write_header, write_row, write_version,
 };
 use crate::keyspace::Keyspace;
-use crate::keyspace::state::StateWalk;
 use crate::keyspace::steps::Steps;
+use crate::keyspace::walk::state::StateWalk;
 
 /// Steps to find and encode an item of the v2 store.
 const V2_ITEM_STEPS: usize = 8;

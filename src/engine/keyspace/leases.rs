@@ -10,8 +10,8 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use super::Keyspace;
-use super::record::{Key, Record};
 use super::steps::{RELOCATE_STEPS, Steps};
+use super::value::record::{Key, Record};
 use crate::base::limits::{ENDED_LEASES_MAX, WRITE_RESPONSE_BYTES_MAX};
 use crate::base::{Index, LeaseId};
 

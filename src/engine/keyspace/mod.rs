@@ -9,57 +9,23 @@
 //!                                                 entry --apply--> versions          (follower, replay)
 //! ```
 
-pub mod effects;
 pub mod request;
 pub mod revision;
 pub mod steps;
 
-pub mod codec;
-pub mod packed;
-mod record;
-pub(crate) mod span;
 pub mod value;
 
-mod branch;
-mod hints;
-mod history;
-mod index;
-mod key_bits;
-mod keys;
-mod leaf;
+pub mod index;
 pub mod leases;
-mod versions;
 
-pub mod prefetch;
+pub mod write;
 
-pub mod txn;
+pub mod read;
+pub mod walk;
 
-pub mod cold;
-pub mod difference;
-mod packing;
+pub mod reclaim;
 
-pub mod apply;
 pub mod auth;
-mod count;
-pub mod cursor;
-mod dropped;
-pub mod range;
-pub mod snapshot_scan;
-pub mod snapshots;
-pub mod usage;
-pub mod version_scan;
-
-mod answer;
-
-pub mod compact;
-pub mod copy;
-pub mod digest;
-pub mod events;
-pub mod live;
-pub mod markers;
-pub mod relocate;
-pub mod state;
-mod sweep;
 pub mod v2;
 
 use std::cell::{Cell, RefCell};
@@ -67,20 +33,20 @@ use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use compact::{Pins, Reclaim};
-use difference::AttemptTable;
-use digest::Digest;
-use dropped::Dropped;
-use history::History;
+use index::history::History;
+use index::versions::Versions;
 use index::{KeyIndex, Pushed};
 use leases::{Grant, Lease, LeaseTimer, Leases, lease_of};
-use packing::Packing;
-pub use record::Form;
-use record::Record;
+use reclaim::compact::{Pins, Reclaim};
+use reclaim::packing::Packing;
 use revision::{FIRST_MAIN, FLOOR_NONE, Revision, View};
-use snapshots::Snapshots;
 use steps::{Steps, TRUNCATE_STEPS};
-use versions::Versions;
+use value::difference::AttemptTable;
+use value::dropped::Dropped;
+pub use value::record::Form;
+use value::record::Record;
+use walk::snapshots::Snapshots;
+use write::digest::Digest;
 
 use crate::base::limits::KEYSPACE_DIGESTS_KEPT_MAX;
 use crate::base::planted::Planted;
@@ -257,16 +223,18 @@ impl Keyspace {
             return self.value_bytes(&range.key, at);
         }
         let mut size = 0;
-        self.keys.scan(&span::Span::of(range), |key, versions| {
-            if limit == 0 || *visits == 0 {
-                return ControlFlow::Break(());
-            }
-            (*visits, limit) = (*visits - 1, limit - 1);
-            if let Some(record) = versions.live_at(at) {
-                size += size_of::<request::KeyValue>() + key.bytes().len() + record.value_bytes();
-            }
-            ControlFlow::Continue(())
-        });
+        self.keys
+            .scan(&index::span::Span::of(range), |key, versions| {
+                if limit == 0 || *visits == 0 {
+                    return ControlFlow::Break(());
+                }
+                (*visits, limit) = (*visits - 1, limit - 1);
+                if let Some(record) = versions.live_at(at) {
+                    size +=
+                        size_of::<request::KeyValue>() + key.bytes().len() + record.value_bytes();
+                }
+                ControlFlow::Continue(())
+            });
         size as u64
     }
 
@@ -352,7 +320,8 @@ impl Keyspace {
     #[must_use]
     pub fn deletion_bytes(&self) -> u64 {
         let live = self.keys.live_count() as u64;
-        live * TOMBSTONE_BYTES + live.saturating_sub(1 << record::SUB_BITS) * WIDE_STAMP_BYTES
+        live * TOMBSTONE_BYTES
+            + live.saturating_sub(1 << value::record::SUB_BITS) * WIDE_STAMP_BYTES
     }
 
     /// Returns the number of live keys at the head.
@@ -360,7 +329,7 @@ impl Keyspace {
     pub fn key_count(&self) -> usize {
         let lowest = Bytes::from_static(&[0]);
         self.keys
-            .count(&span::Span::new(lowest.clone(), lowest))
+            .count(&index::span::Span::new(lowest.clone(), lowest))
             .live
     }
 

@@ -5,9 +5,9 @@
 
 use bytes::Bytes;
 
-use super::cursor::Cursor;
-use super::txn::WriteLimit;
+use super::read::cursor::Cursor;
 use super::value::Value;
+use super::write::txn::WriteLimit;
 use crate::base::LeaseId;
 
 /// A half-open interval of keys in etcd's convention: an empty `range_end` is the one key `key`,

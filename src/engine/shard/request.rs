@@ -12,17 +12,17 @@ use crate::base::limits::MOVED_BYTES_MAX;
 use crate::base::timeouts::{TimeoutPolicy, TimeoutStatus};
 use crate::base::{ClusterId, Index, Instant, LeaseId, MemberId, ShardId, Term};
 use crate::keyspace::auth::{self, AuthError, AuthTable, Permission, Principal, TokenDigest};
-use crate::keyspace::compact::Pin;
-use crate::keyspace::cursor::Cursor;
-use crate::keyspace::events::Event;
+use crate::keyspace::read::cursor::Cursor;
+use crate::keyspace::read::events::Event;
+use crate::keyspace::read::usage::{UsagePage, UsageScan};
+use crate::keyspace::reclaim::compact::Pin;
 use crate::keyspace::request::{
     DeleteRangeRequest, DeleteRangeResponse, KeyRange, KeyspaceError, PutRequest, PutResponse,
     RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
-use crate::keyspace::snapshot_scan::{SnapshotScan, SnapshotScope};
-use crate::keyspace::usage::{UsagePage, UsageScan};
 use crate::keyspace::v2;
-use crate::keyspace::version_scan::{ScanRequest, ScanResponse};
+use crate::keyspace::walk::snapshot_scan::{SnapshotScan, SnapshotScope};
+use crate::keyspace::walk::version_scan::{ScanRequest, ScanResponse};
 use crate::raft::{Outage, ReadMode};
 
 /// Address of a response: opaque to the shard, returned unchanged.

@@ -11,8 +11,8 @@
 
 use super::event::{Changes, ChangesRequest};
 use crate::base::planted::{Defect, Planted};
-use crate::keyspace::compact::Pin;
-use crate::keyspace::events::EventsCompacted;
+use crate::keyspace::read::events::EventsCompacted;
+use crate::keyspace::reclaim::compact::Pin;
 use crate::keyspace::request::KeyRange;
 
 /// Source of a watch's next changes.

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kontiki_engine::base::limits::{EDGE_PIECE_BYTES, EDGE_PIECE_KEYS_MAX, READ_WHOLE_BYTES_MAX};
-use kontiki_engine::keyspace::cursor::Cursor;
+use kontiki_engine::keyspace::read::cursor::Cursor;
 use kontiki_engine::keyspace::request::{
     DeleteRangeResponse, KeyRange, KeyValue, RangeResponse, RequestOp, ResponseOp, TxnRequest,
     TxnResponse,

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use kontiki_engine::base::MemberId;
-use kontiki_engine::keyspace::version_scan::Hashed;
+use kontiki_engine::keyspace::walk::version_scan::Hashed;
 use kontiki_engine::shard::event::{
     Alarm, AlarmKind, AlarmRequest, Header, Identity, LocalRequest, Status,
 };

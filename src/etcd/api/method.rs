@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_engine::base::LeaseId;
 use kontiki_engine::keyspace::request::RangeRequest;
-use kontiki_engine::keyspace::version_scan::Hashed;
+use kontiki_engine::keyspace::walk::version_scan::Hashed;
 use kontiki_engine::shard::event::{
     Header, Identity, LocalRequest, ReadRequest, Request, Response,
 };

@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kontiki_engine::keyspace::usage::{
+use kontiki_engine::keyspace::read::usage::{
     Grouping, Sizes, USAGE_KEY_BYTES_MAX, USAGE_SEPARATOR_BYTES_MAX,
 };
 

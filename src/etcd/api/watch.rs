@@ -6,7 +6,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use kontiki_engine::base::ShardId;
 use kontiki_engine::keyspace::auth::AuthError;
-use kontiki_engine::keyspace::events::Event;
+use kontiki_engine::keyspace::read::events::Event;
 use kontiki_engine::keyspace::request::KeyRange;
 use kontiki_engine::keyspace::value::Value;
 use kontiki_engine::shard::event::{Header, Identity, Refusal};

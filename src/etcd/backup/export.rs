@@ -15,12 +15,12 @@ use kontiki_engine::base::limits::{SLICE_STEPS_MAX, SNAPSHOT_BLOB_BYTES, SNAPSHO
 use kontiki_engine::base::{LeaseId, Term};
 use kontiki_engine::checkpoint::CheckpointId;
 use kontiki_engine::keyspace::auth::AuthTable;
+use kontiki_engine::keyspace::index::prefetch::PREFETCH_KEYS_MAX;
 use kontiki_engine::keyspace::leases::StoredLease;
-use kontiki_engine::keyspace::packed::HeldVersion;
-use kontiki_engine::keyspace::prefetch::PREFETCH_KEYS_MAX;
 use kontiki_engine::keyspace::revision::Revision;
-use kontiki_engine::keyspace::snapshot_scan::{SnapshotBatch, SnapshotScan, SnapshotScope};
 use kontiki_engine::keyspace::steps::Steps;
+use kontiki_engine::keyspace::value::packed::HeldVersion;
+use kontiki_engine::keyspace::walk::snapshot_scan::{SnapshotBatch, SnapshotScan, SnapshotScope};
 use kontiki_engine::keyspace::{Keyspace, v2};
 
 use super::bbolt::{Layout, Writer};

@@ -6,8 +6,8 @@
 use kontiki_engine::base::LeaseId;
 use kontiki_engine::base::checksum::{crc32c, crc32c_joined};
 use kontiki_engine::keyspace::leases::StoredLease;
-use kontiki_engine::keyspace::state::StateVersion;
-use kontiki_engine::keyspace::version_scan::{Batch, Hashed, ScanScope};
+use kontiki_engine::keyspace::walk::state::StateVersion;
+use kontiki_engine::keyspace::walk::version_scan::{Batch, Hashed, ScanScope};
 
 use super::buckets::{self, Sink};
 use super::order::Lowest;

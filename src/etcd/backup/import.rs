@@ -11,12 +11,12 @@ use kontiki_engine::base::limits::{
 use kontiki_engine::base::{Index, LeaseId};
 use kontiki_engine::keyspace::Keyspace;
 use kontiki_engine::keyspace::auth::AuthTable;
-use kontiki_engine::keyspace::digest::Digest;
 use kontiki_engine::keyspace::leases::StoredLease;
-use kontiki_engine::keyspace::live::{LiveValues, LiveVersion};
-use kontiki_engine::keyspace::markers::PLACEHOLDER_KEY;
 use kontiki_engine::keyspace::revision::{FIRST_MAIN, FLOOR_NONE, Revision};
-use kontiki_engine::keyspace::state::{StateBuilder, StateError, StateMark, StateVersion};
+use kontiki_engine::keyspace::walk::live::{LiveValues, LiveVersion};
+use kontiki_engine::keyspace::walk::state::{StateBuilder, StateError, StateMark, StateVersion};
+use kontiki_engine::keyspace::write::digest::Digest;
+use kontiki_engine::keyspace::write::markers::PLACEHOLDER_KEY;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::ReadAt;

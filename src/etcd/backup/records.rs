@@ -5,7 +5,7 @@
 use kontiki_engine::base::LeaseId;
 use kontiki_engine::keyspace::leases::{Grant, StoredLease};
 use kontiki_engine::keyspace::revision::Revision;
-use kontiki_engine::keyspace::state::StateVersion;
+use kontiki_engine::keyspace::walk::state::StateVersion;
 use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
 use smallvec::SmallVec;
 

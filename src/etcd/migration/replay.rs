@@ -10,15 +10,15 @@
 use bytes::Bytes;
 use kontiki_engine::base::{LeaseId, MemberId};
 use kontiki_engine::keyspace::Keyspace;
-use kontiki_engine::keyspace::apply::ApplyJob;
 use kontiki_engine::keyspace::auth::{
     Access, AuthTable, Change, Checker, MergedPermissions, Need, Principal, Proof, ROOT,
 };
-use kontiki_engine::keyspace::effects::Effect;
 use kontiki_engine::keyspace::request::KeyspaceError;
 use kontiki_engine::keyspace::revision::View;
 use kontiki_engine::keyspace::steps::Steps;
-use kontiki_engine::keyspace::txn::{Plan, PlanJob};
+use kontiki_engine::keyspace::write::apply::ApplyJob;
+use kontiki_engine::keyspace::write::effects::Effect;
+use kontiki_engine::keyspace::write::txn::{Plan, PlanJob};
 use prost::Message;
 use rkyv::rancor;
 

@@ -15,7 +15,7 @@ use kontiki_datadir::restored;
 use kontiki_datadir::survey::{SurveyError, log_files, read_segments};
 use kontiki_engine::base::limits::SEGMENT_SIZE_BYTES;
 use kontiki_engine::base::{HardState, Index, ShardId};
-use kontiki_engine::keyspace::state::StateMark;
+use kontiki_engine::keyspace::walk::state::StateMark;
 use kontiki_engine::raft::{Membership, Position};
 use kontiki_engine::shard::event::{KnownMembers, UnknownRow};
 use kontiki_engine::shard::held::Held;

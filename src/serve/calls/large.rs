@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_engine::base::ShardId;
-use kontiki_engine::keyspace::cursor::Cursor;
+use kontiki_engine::keyspace::read::cursor::Cursor;
 use kontiki_engine::keyspace::request::{KeyValue, RangeRequest, RangeResponse};
 use kontiki_engine::shard::event::{Caller, Header, ReadRequest, Request, Response};
 use kontiki_etcd::api::large::{self, Large};

@@ -12,9 +12,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_engine::base::Instant;
 use kontiki_engine::base::prng::Prng;
-use kontiki_engine::keyspace::events::Event;
+use kontiki_engine::keyspace::read::events::Event;
+use kontiki_engine::keyspace::read::usage::USAGE_KEY_BYTES_MAX;
 use kontiki_engine::keyspace::request::KeyValue;
-use kontiki_engine::keyspace::usage::USAGE_KEY_BYTES_MAX;
 use kontiki_engine::shard::event::{Request, Response};
 use kontiki_etcd::api::pb::kontiki::{Busy, UsageResponse};
 use kontiki_etcd::api::usage::{UsageQuery, busiest};
@@ -242,7 +242,7 @@ fn size_bytes(pairs: &[KeyValue]) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use kontiki_engine::keyspace::usage::Grouping;
+    use kontiki_engine::keyspace::read::usage::Grouping;
     use kontiki_etcd::api::pb::kontiki::BusyOrder;
 
     use super::*;

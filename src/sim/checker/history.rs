@@ -11,7 +11,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use kontiki_engine::base::LeaseId;
 use kontiki_engine::base::prng::Prng;
-use kontiki_engine::keyspace::events::Event;
+use kontiki_engine::keyspace::read::events::Event;
 use kontiki_engine::keyspace::request::{KeyspaceError, RequestOp, ResponseOp, TxnResponse};
 use kontiki_engine::shard::event::{
     LeaseResponse, ReadRequest, Refusal, Request, Response, WriteRequest,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kontiki_engine::base::LeaseId;
-use kontiki_engine::keyspace::events::Event;
+use kontiki_engine::keyspace::read::events::Event;
 use kontiki_engine::shard::event::{LeaseRequest, LeaseResponse, Request, Response, WriteRequest};
 
 use super::{Promise, Verdict, broken};

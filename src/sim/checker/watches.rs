@@ -4,7 +4,7 @@
 //! changes between the last response and that revision, on whatever stream they come. One comparison shows changes that
 //! are missing, repeated, out of order or parts of a revision.
 
-use kontiki_engine::keyspace::events::Event;
+use kontiki_engine::keyspace::read::events::Event;
 use kontiki_engine::keyspace::request::{KeyRange, KeyValue};
 
 use super::model::{Change, Model};

@@ -20,7 +20,7 @@ use std::alloc::System;
 use bytes::Bytes;
 use cap::Cap;
 use kontiki_engine::base::{ClusterId, Incarnation, MemberId, ShardId};
-use kontiki_engine::keyspace::effects::{ArchivedEffect, Effect};
+use kontiki_engine::keyspace::write::effects::{ArchivedEffect, Effect};
 use kontiki_engine::wal::LogIdentity;
 
 // The included files of the archive name this module by its path in the command line's crate.

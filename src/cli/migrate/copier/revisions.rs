@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kontiki_client::now;
 use kontiki_engine::base::Instant;
-use kontiki_engine::keyspace::copy::Version;
+use kontiki_engine::keyspace::write::copy::Version;
 use kontiki_etcd::api::pb::mvccpb::KeyValue;
 
 use super::{Copier, ENDED_LEASE_SECONDS};

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use kontiki_engine::keyspace::copy::{Batch, CopyError, Version};
+use kontiki_engine::keyspace::write::copy::{Batch, CopyError, Version};
 
 use super::{Setback, Target, refusal};
 use crate::connect::keys::after;

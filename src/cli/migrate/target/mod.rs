@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use kontiki_client::{Client, Request, Retry, TICK};
 use kontiki_engine::keyspace::auth::AuthError;
-use kontiki_engine::keyspace::copy::{Batch, CopyError, PLACEHOLDERS_MAX, Version};
+use kontiki_engine::keyspace::write::copy::{Batch, CopyError, PLACEHOLDERS_MAX, Version};
 use kontiki_engine::shard::event::{MigrationRefusal, MigrationStep, Refusal};
 use kontiki_etcd::api::pb::etcdserverpb::RangeRequest;
 use kontiki_etcd::api::pb::kontiki::{MigrateRequest, MigrationRequest, MigrationResponse};

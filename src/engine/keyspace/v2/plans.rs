@@ -2,10 +2,10 @@
 
 use super::{Error, Found, Read, Reply, Store, Write};
 use crate::keyspace::Keyspace;
-use crate::keyspace::effects::Effect;
 use crate::keyspace::revision::View;
 use crate::keyspace::steps::Steps;
-use crate::keyspace::txn::{Plan, Step};
+use crate::keyspace::write::effects::Effect;
+use crate::keyspace::write::txn::{Plan, Step};
 
 impl Keyspace {
     pub fn v2(&self) -> &Store {

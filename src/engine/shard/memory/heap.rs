@@ -12,7 +12,7 @@ use crate::base::limits::{
     HEAP_LASTING_DIVISOR, HEAP_LASTING_TIME, HEAP_ROOM_DIVISOR, HEAP_WASTE_BYTES_MIN,
 };
 use crate::keyspace::Keyspace;
-use crate::keyspace::relocate::Relocation;
+use crate::keyspace::reclaim::relocate::Relocation;
 use crate::keyspace::steps::Steps;
 use crate::shard::Shard;
 

@@ -6,7 +6,7 @@
 //! ```
 
 use crate::base::limits::{ENTRY_SIZE_BYTES_MAX, HEAP_WASTE_BYTES_MIN, RECLAIM_HEADROOM_DIVISOR};
-use crate::keyspace::cold::MemoryUse;
+use crate::keyspace::reclaim::cold::MemoryUse;
 
 /// Thresholds of one budget.
 #[derive(Clone, Copy, Debug)]

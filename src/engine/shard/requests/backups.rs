@@ -10,7 +10,7 @@ use super::origin::Origin;
 use super::pending::{Awaits, RequestKey};
 use crate::base::limits::{SHARD_BACKUPS_MAX, SHARD_QUEUE_REQUESTS_MAX};
 use crate::base::{Index, Instant};
-use crate::keyspace::snapshot_scan::SnapshotScan;
+use crate::keyspace::walk::snapshot_scan::SnapshotScan;
 use crate::shard::Shard;
 use crate::shard::event::{BackupSource, Caller, LocalRequest, Refusal, Response};
 

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 
 use super::pending::RequestKey;
 use crate::base::{Index, Instant};
-use crate::keyspace::version_scan::ScanRequest;
+use crate::keyspace::walk::version_scan::ScanRequest;
 use crate::shard::Shard;
 use crate::shard::event::{Caller, LocalRequest, ReadRequest};
 

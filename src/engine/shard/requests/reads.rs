@@ -20,17 +20,17 @@ use crate::base::limits::{
 };
 use crate::base::planted::Defect;
 use crate::base::{Index, Instant, Term};
-use crate::keyspace::apply::ApplyJob;
-use crate::keyspace::cursor::{CursorEnded, CursorJob};
-use crate::keyspace::prefetch::PREFETCH_KEYS_MAX;
-use crate::keyspace::range::RangeJob;
+use crate::keyspace::index::prefetch::PREFETCH_KEYS_MAX;
+use crate::keyspace::read::cursor::{CursorEnded, CursorJob};
+use crate::keyspace::read::range::RangeJob;
 use crate::keyspace::request::{KeyspaceError, RangeRequest, RequestOp, TxnRequest};
 use crate::keyspace::revision::View;
-use crate::keyspace::snapshot_scan::SnapshotScan;
 use crate::keyspace::steps::Steps;
-use crate::keyspace::txn::PlanJob;
 use crate::keyspace::v2::ReadKind;
-use crate::keyspace::version_scan::{ScanJob, ScanRequest, ScanResponse, VersionScan};
+use crate::keyspace::walk::snapshot_scan::SnapshotScan;
+use crate::keyspace::walk::version_scan::{ScanJob, ScanRequest, ScanResponse, VersionScan};
+use crate::keyspace::write::apply::ApplyJob;
+use crate::keyspace::write::txn::PlanJob;
 use crate::raft::{Position, Round};
 use crate::shard::Shard;
 use crate::shard::event::{

@@ -10,7 +10,7 @@ use super::pending::RequestKey;
 use super::size::request_cost_bytes;
 use crate::base::limits::{SHARD_MEMBERS_WRITES_BYTES_MAX, SHARD_QUEUE_REQUESTS_MAX};
 use crate::keyspace::Keyspace;
-use crate::keyspace::prefetch::PREFETCH_KEYS_MAX;
+use crate::keyspace::index::prefetch::PREFETCH_KEYS_MAX;
 use crate::shard::event::{Caller, WriteRequest};
 use crate::shard::state::entry::ForwardId;
 

@@ -14,11 +14,11 @@ use super::body::{Body, archived_effects};
 use super::plan::{Planning, plan};
 use crate::base::Index;
 use crate::frame::Records;
-use crate::keyspace::apply::{Applied, ApplyJob};
-use crate::keyspace::effects::ArchivedEffect;
-use crate::keyspace::prefetch::PREFETCH_KEYS_MAX;
+use crate::keyspace::index::prefetch::PREFETCH_KEYS_MAX;
 use crate::keyspace::steps::Steps;
-use crate::keyspace::txn::{Plan, PlanJob};
+use crate::keyspace::write::apply::{Applied, ApplyJob};
+use crate::keyspace::write::effects::ArchivedEffect;
+use crate::keyspace::write::txn::{Plan, PlanJob};
 use crate::keyspace::{Keyspace, TruncateJob};
 use crate::shard::event::WriteRequest;
 
@@ -398,12 +398,12 @@ fn put_key(effects: &[ArchivedEffect]) -> Option<&[u8]> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::keyspace::apply::ApplyResponse;
-    use crate::keyspace::effects::Effect;
     use crate::keyspace::request::{
         Compare, CompareResult, CompareTarget, KeyRange, PutRequest, RequestOp, ResponseOp,
         TxnRequest,
     };
+    use crate::keyspace::write::apply::ApplyResponse;
+    use crate::keyspace::write::effects::Effect;
     use crate::shard::state::entry::EntryBody;
 
     /// Goal: an apply that a slice stops in goes on in the next one as if nothing had been, and is taken back when the log

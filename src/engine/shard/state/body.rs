@@ -8,9 +8,9 @@ use bytes::Bytes;
 use super::entry::{ArchivedEntryBody, EntryBody};
 use crate::frame;
 use crate::keyspace::Keyspace;
-use crate::keyspace::apply::{Applied, ApplyJob};
-use crate::keyspace::effects::{ArchivedEffect, Effect};
 use crate::keyspace::steps::Steps;
+use crate::keyspace::write::apply::{Applied, ApplyJob};
+use crate::keyspace::write::effects::{ArchivedEffect, Effect};
 
 const CHECKED: &str = "the entry was checked when it came in";
 

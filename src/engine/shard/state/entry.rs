@@ -11,7 +11,7 @@ use super::revision_pairs::RevisionPair;
 use crate::base::timeouts::{FixedTimeouts, InvalidTimeouts, TimeoutPolicy};
 use crate::base::{FeatureLevel, Incarnation, Index, MemberId, Term};
 use crate::keyspace::auth;
-use crate::keyspace::effects::{ArchivedEffect, Effect};
+use crate::keyspace::write::effects::{ArchivedEffect, Effect};
 use crate::raft::ReadMode;
 use crate::shard::cluster::ClusterChange;
 use crate::shard::event::{Alarm, AlarmKind, Member};

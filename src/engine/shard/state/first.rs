@@ -11,8 +11,8 @@ use crate::base::{ClusterId, Feature, FeatureLevel, Index, ShardId, Term};
 use crate::checkpoint::{Block, CheckpointId, Origin, Writer};
 use crate::keyspace::Keyspace;
 use crate::keyspace::auth::AuthTable;
-use crate::keyspace::state::StateWalk;
 use crate::keyspace::steps::Steps;
+use crate::keyspace::walk::state::StateWalk;
 use crate::shard::event::Member;
 
 /// State that a shard of a new cluster begins with.

@@ -28,7 +28,7 @@ use crate::keyspace::Keyspace;
 use crate::keyspace::leases::{Lease, LeaseTimer};
 use crate::keyspace::request::KeyspaceError;
 use crate::keyspace::steps::Steps;
-use crate::keyspace::txn::WriteLimit;
+use crate::keyspace::write::txn::WriteLimit;
 use crate::shard::Shard;
 use crate::shard::activity::Work;
 use crate::shard::event::{
@@ -698,8 +698,8 @@ impl Shard {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::keyspace::apply::ApplyJob;
-    use crate::keyspace::effects::{ArchivedEffect, Effect};
+    use crate::keyspace::write::apply::ApplyJob;
+    use crate::keyspace::write::effects::{ArchivedEffect, Effect};
 
     /// Table of leases with a leader's timers.
     struct Leader {

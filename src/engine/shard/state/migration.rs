@@ -20,9 +20,9 @@ use super::cluster::ClusterChange;
 use super::evaluate::Recipient;
 use crate::frame;
 use crate::keyspace::auth::{AuthError, AuthTable, Change};
-use crate::keyspace::copy::{Batch, CopyError};
 use crate::keyspace::revision::FIRST_MAIN;
 use crate::keyspace::steps::Steps;
+use crate::keyspace::write::copy::{Batch, CopyError};
 use crate::shard::Shard;
 use crate::shard::event::{Refusal, Response};
 

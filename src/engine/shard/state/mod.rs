@@ -25,8 +25,8 @@ use self::cluster::{ClusterChange, ClusterState};
 use super::memory::heap::Heap;
 use crate::base::{Feature, Index};
 use crate::keyspace::Keyspace;
-use crate::keyspace::digest::Digest;
 use crate::keyspace::steps::Steps;
+use crate::keyspace::write::digest::Digest;
 
 /// Apply of the log: keys, members, alarms and versions.
 #[derive(Default)]

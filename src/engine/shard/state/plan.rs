@@ -2,7 +2,7 @@
 
 use crate::keyspace::request::KeyspaceError;
 use crate::keyspace::revision::View;
-use crate::keyspace::txn::{Plan, PlanJob};
+use crate::keyspace::write::txn::{Plan, PlanJob};
 use crate::keyspace::{Keyspace, auth};
 use crate::shard::event::{
     AlarmRequest, DowngradeRequest, LeaseRequest, MembershipRequest, MigrationStep, WriteRequest,

@@ -14,8 +14,8 @@ use crate::checkpoint::{Restored, Source};
 use crate::frame::{self, AccessError, Record, RecordHeader, Records};
 use crate::keyspace::Keyspace;
 use crate::keyspace::auth::AuthTable;
-use crate::keyspace::difference::saved_bytes;
 use crate::keyspace::steps::Steps;
+use crate::keyspace::value::difference::saved_bytes;
 use crate::raft::{LogTerms, Membership, Position};
 use crate::shard::event::UnknownRow;
 use crate::shard::memory::heap::{HeapEffects, HeapUsage};
@@ -401,7 +401,7 @@ impl State {
 mod tests {
     use super::*;
     use crate::frame::Encoder;
-    use crate::keyspace::effects::Effect;
+    use crate::keyspace::write::effects::Effect;
 
     /// Returns an entry that grants a lease with the id of its term.
     fn entry(term: u64, index: u64) -> Piece {

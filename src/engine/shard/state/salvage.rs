@@ -22,17 +22,17 @@ use crate::checkpoint::scan::Found;
 use crate::checkpoint::{Row, TABLE_AUTH, TABLE_V2, leases_of_row};
 use crate::frame::{self, AccessError, Record, RecordKind};
 use crate::keyspace::auth::{AuthTable, Change};
-use crate::keyspace::difference::ArchivedDifference;
-use crate::keyspace::digest::Digest;
-use crate::keyspace::effects::ArchivedEffect;
+use crate::keyspace::index::span::Span;
 use crate::keyspace::leases::Grant;
-use crate::keyspace::live::{LiveValues, LiveVersion};
-use crate::keyspace::markers::PLACEHOLDER_KEY;
 use crate::keyspace::revision::{FIRST_MAIN, Revision};
-use crate::keyspace::span::Span;
-use crate::keyspace::state::{StateBuilder, StateError, StateMark, StateVersion};
 use crate::keyspace::steps::Steps;
 use crate::keyspace::v2;
+use crate::keyspace::value::difference::ArchivedDifference;
+use crate::keyspace::walk::live::{LiveValues, LiveVersion};
+use crate::keyspace::walk::state::{StateBuilder, StateError, StateMark, StateVersion};
+use crate::keyspace::write::digest::Digest;
+use crate::keyspace::write::effects::ArchivedEffect;
+use crate::keyspace::write::markers::PLACEHOLDER_KEY;
 use crate::keyspace::{Form, Keyspace};
 
 /// Entries that turn authentication on in a cluster without users: the user root, its role, and the change itself.
@@ -533,7 +533,7 @@ mod tests {
     use super::*;
     use crate::base::limits::ENTRY_SIZE_BYTES_MAX;
     use crate::frame::Encoder;
-    use crate::keyspace::effects::Effect;
+    use crate::keyspace::write::effects::Effect;
 
     fn put(key: &'static str, lease: i64) -> Effect {
         Effect::Put {

@@ -24,8 +24,8 @@ use crate::base::limits::{
 use crate::base::{Index, Instant};
 use crate::checkpoint::{CheckpointId, Origin, Source, Writer};
 use crate::keyspace::Keyspace;
-use crate::keyspace::state::StateWalk;
 use crate::keyspace::steps::Steps;
+use crate::keyspace::walk::state::StateWalk;
 use crate::raft::ProgressState;
 use crate::shard::Shard;
 use crate::shard::event::{CheckpointEffect, Effects, EndReason, LogEffect};

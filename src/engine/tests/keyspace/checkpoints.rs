@@ -7,8 +7,8 @@ use kontiki_engine::base::{ClusterId, LeaseId, ShardId, Term};
 use kontiki_engine::checkpoint::{Block, CheckpointError, Origin, Reader, Restored, Row, Writer};
 use kontiki_engine::keyspace::Keyspace;
 use kontiki_engine::keyspace::request::{KeyRange, PutRequest, RangeRequest};
-use kontiki_engine::keyspace::state::StateWalk;
 use kontiki_engine::keyspace::steps::Steps;
+use kontiki_engine::keyspace::walk::state::StateWalk;
 
 use super::rig::{Rig, Write};
 

@@ -4,11 +4,11 @@ use std::ops::ControlFlow;
 
 use kontiki_engine::base::limits::OFFLINE_PLAIN_BYTES_MAX;
 use kontiki_engine::checkpoint::Reader;
-use kontiki_engine::keyspace::live::LiveValues;
 use kontiki_engine::keyspace::revision::Revision;
-use kontiki_engine::keyspace::snapshot_scan::SnapshotScan;
-use kontiki_engine::keyspace::state::{StateBuilder, StateVersion, StateWalk};
 use kontiki_engine::keyspace::steps::Steps;
+use kontiki_engine::keyspace::walk::live::LiveValues;
+use kontiki_engine::keyspace::walk::snapshot_scan::SnapshotScan;
+use kontiki_engine::keyspace::walk::state::{StateBuilder, StateVersion, StateWalk};
 use kontiki_engine::shard::Thresholds;
 
 use crate::checkpoints::{CLUSTER, Checkpointed, SHARD};

@@ -6,12 +6,12 @@ use bytes::Bytes;
 use kontiki_engine::base::LeaseId;
 use kontiki_engine::base::prng::Prng;
 use kontiki_engine::keyspace::Keyspace;
-use kontiki_engine::keyspace::copy::{Batch, CopyError, PLACEHOLDERS_MAX, Version};
 use kontiki_engine::keyspace::request::{
     DeleteRangeRequest, KeyRange, PutRequest, RequestOp, TxnRequest,
 };
-use kontiki_engine::keyspace::state::StateWalk;
 use kontiki_engine::keyspace::steps::Steps;
+use kontiki_engine::keyspace::walk::state::StateWalk;
+use kontiki_engine::keyspace::write::copy::{Batch, CopyError, PLACEHOLDERS_MAX, Version};
 
 use super::checkpoints::Checkpointed;
 use super::rig::{Rig, Write, archive};

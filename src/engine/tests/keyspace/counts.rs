@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use fastrand::Rng;
 use kontiki_engine::base::Index;
-use kontiki_engine::keyspace::range::RangeJob;
+use kontiki_engine::keyspace::read::range::RangeJob;
 use kontiki_engine::keyspace::request::*;
 use kontiki_engine::keyspace::steps::Steps;
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use fastrand::Rng;
 use kontiki_engine::base::limits::CURSOR_PAGE_BYTES;
 use kontiki_engine::keyspace::Keyspace;
-use kontiki_engine::keyspace::cursor::{Cursor, CursorEnded, CursorJob};
+use kontiki_engine::keyspace::read::cursor::{Cursor, CursorEnded, CursorJob};
 use kontiki_engine::keyspace::request::*;
 use kontiki_engine::keyspace::steps::Steps;
 

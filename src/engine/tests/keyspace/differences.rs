@@ -6,10 +6,10 @@ use kontiki_engine::base::limits::{
 };
 use kontiki_engine::base::{Index, LeaseId};
 use kontiki_engine::keyspace::Keyspace;
-use kontiki_engine::keyspace::apply::ApplyJob;
-use kontiki_engine::keyspace::effects::Effect;
 use kontiki_engine::keyspace::request::*;
 use kontiki_engine::keyspace::steps::Steps;
+use kontiki_engine::keyspace::write::apply::ApplyJob;
+use kontiki_engine::keyspace::write::effects::Effect;
 
 use crate::rig::{Rig, Write, archive, effects};
 

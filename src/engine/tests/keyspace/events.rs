@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use kontiki_engine::base::prng::Prng;
-use kontiki_engine::keyspace::compact::Pin;
-use kontiki_engine::keyspace::copy::{Batch, Version};
-use kontiki_engine::keyspace::events::{Event, EventReader, Quiet};
+use kontiki_engine::keyspace::read::events::{Event, EventReader, Quiet};
+use kontiki_engine::keyspace::reclaim::compact::Pin;
 use kontiki_engine::keyspace::request::{DeleteRangeRequest, KeyRange, PutRequest};
 use kontiki_engine::keyspace::revision::Revision;
 use kontiki_engine::keyspace::steps::Steps;
+use kontiki_engine::keyspace::write::copy::{Batch, Version};
 
 use crate::rig::{Rig, Write, archive};
 

@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use kontiki_engine::base::Index;
 use kontiki_engine::keyspace::TruncateJob;
-use kontiki_engine::keyspace::apply::{ApplyJob, ApplyResponse};
-use kontiki_engine::keyspace::range::RangeJob;
+use kontiki_engine::keyspace::read::range::RangeJob;
 use kontiki_engine::keyspace::request::*;
 use kontiki_engine::keyspace::steps::{
     DELETE_STEPS, RECLAIM_STEPS, SWEEP_STEPS, Steps, TRUNCATE_STEPS,
 };
+use kontiki_engine::keyspace::write::apply::{ApplyJob, ApplyResponse};
 
 use super::rig::{Rig, Write, archive, effects};
 

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kontiki_engine::base::LeaseId;
-use kontiki_engine::keyspace::apply::ApplyResponse;
-use kontiki_engine::keyspace::events::Event;
 use kontiki_engine::keyspace::leases::{ATTACHED_KEY_BYTES, LEASE_BYTES};
+use kontiki_engine::keyspace::read::events::Event;
 use kontiki_engine::keyspace::request::*;
 use kontiki_engine::keyspace::revision::Revision;
+use kontiki_engine::keyspace::write::apply::ApplyResponse;
 use kontiki_engine::keyspace::{KEY_OVERHEAD_BYTES, VERSION_OVERHEAD_BYTES};
 
 use super::rig::Write;

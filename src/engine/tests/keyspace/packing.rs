@@ -6,8 +6,8 @@ use bytes::Bytes;
 use kontiki_engine::base::limits::{PACKING_BATCH_VERSIONS, PACKING_WAITING_BYTES_MAX};
 use kontiki_engine::base::{Index, LeaseId};
 use kontiki_engine::keyspace::request::*;
-use kontiki_engine::keyspace::state::{StateBuilder, StateError, StateVersion, StateWalk};
 use kontiki_engine::keyspace::steps::Steps;
+use kontiki_engine::keyspace::walk::state::{StateBuilder, StateError, StateVersion, StateWalk};
 use kontiki_engine::keyspace::{Form, Keyspace};
 
 use crate::checkpoints::Checkpointed;

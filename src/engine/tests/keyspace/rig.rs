@@ -1,14 +1,14 @@
 //! Drives a keyspace as a shard does: plan, archive, apply; each job in slices of a chosen size.
 
 use kontiki_engine::base::{Index, LeaseId};
-use kontiki_engine::keyspace::apply::{Applied, ApplyJob};
-use kontiki_engine::keyspace::effects::{ArchivedEffect, Effect};
-use kontiki_engine::keyspace::events::{Event, EventPage, EventReader, EventsCompacted};
-use kontiki_engine::keyspace::range::{RangeJob, RangeResult};
+use kontiki_engine::keyspace::read::events::{Event, EventPage, EventReader, EventsCompacted};
+use kontiki_engine::keyspace::read::range::{RangeJob, RangeResult};
 use kontiki_engine::keyspace::request::*;
 use kontiki_engine::keyspace::revision::{Revision, View};
 use kontiki_engine::keyspace::steps::Steps;
-use kontiki_engine::keyspace::txn::{Plan, PlanJob};
+use kontiki_engine::keyspace::write::apply::{Applied, ApplyJob};
+use kontiki_engine::keyspace::write::effects::{ArchivedEffect, Effect};
+use kontiki_engine::keyspace::write::txn::{Plan, PlanJob};
 use kontiki_engine::keyspace::{Keyspace, TruncateJob};
 use rkyv::rancor::Error;
 

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use kontiki_engine::base::LeaseId;
-use kontiki_engine::keyspace::apply::ApplyResponse;
-use kontiki_engine::keyspace::range::RangeJob;
+use kontiki_engine::keyspace::read::range::RangeJob;
 use kontiki_engine::keyspace::request::*;
 use kontiki_engine::keyspace::steps::Steps;
+use kontiki_engine::keyspace::write::apply::ApplyResponse;
 
 use super::rig::{Rig, Write};
 

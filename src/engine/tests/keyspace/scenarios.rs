@@ -4,12 +4,12 @@
 use bytes::Bytes;
 use kontiki_engine::base::{Index, LeaseId};
 use kontiki_engine::keyspace::Keyspace;
-use kontiki_engine::keyspace::range::RangeJob;
-use kontiki_engine::keyspace::relocate::Relocation;
+use kontiki_engine::keyspace::read::range::RangeJob;
+use kontiki_engine::keyspace::reclaim::relocate::Relocation;
 use kontiki_engine::keyspace::request::*;
 use kontiki_engine::keyspace::revision::View;
 use kontiki_engine::keyspace::steps::Steps;
-use kontiki_engine::keyspace::txn::PlanJob;
+use kontiki_engine::keyspace::write::txn::PlanJob;
 use proptest::prelude::*;
 
 use super::checkpoints::Checkpointed;

@@ -45,7 +45,7 @@ fn compact(driver: &mut Driver) {
     assert!(matches!(answer, Ok(Response::Compact)));
 }
 
-fn digest(driver: &Driver) -> (Index, kontiki_engine::keyspace::digest::Digest) {
+fn digest(driver: &Driver) -> (Index, kontiki_engine::keyspace::write::digest::Digest) {
     let keyspace = driver.shard.keyspace();
     let index = keyspace.committed_index();
     (index, keyspace.digest(index).expect("kept"))

@@ -12,7 +12,7 @@ use kontiki_engine::keyspace::request::{
     RangeRequest, RequestOp, SortOrder, SortTarget, TxnRequest,
 };
 use kontiki_engine::keyspace::steps::Steps;
-use kontiki_engine::keyspace::txn::WriteLimit;
+use kontiki_engine::keyspace::write::txn::WriteLimit;
 use kontiki_engine::shard::event::{
     Caller, ChangesRequest, Event, LeaseRequest, LeaseResponse, ReadRequest, Refusal, Request,
     Response, WriteRequest,

@@ -1,7 +1,7 @@
 //! The memory budget: what an operator sees of a rejected write, and that readers cause none.
 
 use kontiki_engine::base::FeatureLevel;
-use kontiki_engine::keyspace::cursor::Cursor;
+use kontiki_engine::keyspace::read::cursor::Cursor;
 use kontiki_engine::keyspace::request::{
     KeyspaceError, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use kontiki_engine::base::MemberId;
 use kontiki_engine::base::prng::Prng;
 use kontiki_engine::keyspace::auth::{AuthError, Change};
-use kontiki_engine::keyspace::copy::{Batch, CopyError, Version};
 use kontiki_engine::keyspace::request::RangeRequest;
+use kontiki_engine::keyspace::write::copy::{Batch, CopyError, Version};
 use kontiki_engine::shard::event::{
     AlarmKind, AlarmRequest, Caller, LeaseRequest, LocalRequest, Migration, MigrationPhase,
     MigrationRefusal, MigrationStep, NEVER_WHOLE, ReadRequest, Refusal, Request, Response,

@@ -6,7 +6,7 @@ use kontiki_engine::keyspace::request::{
     Compare, CompareResult, CompareTarget, KeyRange, KeyValue, KeyspaceError, PutRequest,
     RangeRequest, RangeResponse, RequestOp, ResponseOp, SortOrder, SortTarget, TxnRequest,
 };
-use kontiki_engine::keyspace::txn::WriteLimit;
+use kontiki_engine::keyspace::write::txn::WriteLimit;
 use kontiki_engine::shard::event::{ReadRequest, Refusal, Request, Response};
 
 use crate::driver::{Driver, everything, put, random_value};

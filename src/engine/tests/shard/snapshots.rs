@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use kontiki_engine::base::limits::{SNAPSHOT_AHEAD_WAIT_MAX, SNAPSHOT_WRITE_WAIT_MAX};
 use kontiki_engine::keyspace::auth::Change;
-use kontiki_engine::keyspace::packed::HeldVersion;
 use kontiki_engine::keyspace::revision::Revision;
-use kontiki_engine::keyspace::snapshots::SnapshotEnded;
-use kontiki_engine::keyspace::version_scan::{ScanRequest, ScanResponse};
+use kontiki_engine::keyspace::value::packed::HeldVersion;
+use kontiki_engine::keyspace::walk::snapshots::SnapshotEnded;
+use kontiki_engine::keyspace::walk::version_scan::{ScanRequest, ScanResponse};
 use kontiki_engine::shard::event::{
     BackupSource, LocalRequest, ReadRequest, Refusal, Response, WriteRequest,
 };

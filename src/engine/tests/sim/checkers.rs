@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kontiki_engine::base::{Incarnation, Index, LeaseId, MemberId, Term};
-use kontiki_engine::keyspace::events::Event;
+use kontiki_engine::keyspace::read::events::Event;
 use kontiki_engine::keyspace::request::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, KeyRange,
     KeyValue, KeyspaceError, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,

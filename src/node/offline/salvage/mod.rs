@@ -20,7 +20,7 @@ use kontiki_engine::base::{Index, ShardId, Term};
 use kontiki_engine::checkpoint::salvage::{Losses, Salvager};
 use kontiki_engine::checkpoint::scan::Found;
 use kontiki_engine::checkpoint::{CheckpointError, Source, check_origin};
-use kontiki_engine::keyspace::state::StateError;
+use kontiki_engine::keyspace::walk::state::StateError;
 use kontiki_engine::shard::salvage::{Salvage, SalvagedAuth};
 use kontiki_engine::wal::{self, Outcome};
 

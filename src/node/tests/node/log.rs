@@ -13,9 +13,9 @@ use kontiki_engine::base::{ClusterId, HardState, Incarnation, Index, MemberId, S
 use kontiki_engine::checkpoint::{CheckpointId, Origin, Source, Writer};
 use kontiki_engine::frame;
 use kontiki_engine::keyspace::Keyspace;
-use kontiki_engine::keyspace::apply::ApplyJob;
-use kontiki_engine::keyspace::state::StateWalk;
 use kontiki_engine::keyspace::steps::Steps;
+use kontiki_engine::keyspace::walk::state::StateWalk;
+use kontiki_engine::keyspace::write::apply::ApplyJob;
 use kontiki_engine::shard::event::KnownMembers;
 use kontiki_engine::wal::{
     Appender, CommitStep, Geometry, LogIdentity, Outcome, PreparedSegment, Recovery, Replayed,

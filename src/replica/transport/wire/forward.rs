@@ -6,9 +6,9 @@ use bytes::Bytes;
 use kontiki_engine::base::{Index, Term};
 use kontiki_engine::frame::access;
 use kontiki_engine::keyspace::auth::{AuthError, Principal, Proof};
-use kontiki_engine::keyspace::copy::CopyError;
 use kontiki_engine::keyspace::request::KeyspaceError;
-use kontiki_engine::keyspace::txn::WriteLimit;
+use kontiki_engine::keyspace::write::copy::CopyError;
+use kontiki_engine::keyspace::write::txn::WriteLimit;
 use kontiki_engine::shard::event::{
     ForwardRange, Header, MembershipRefusal, MigrationRefusal, PeerMessage, Refusal, Response,
     WriteRequest,

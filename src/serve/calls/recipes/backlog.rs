@@ -14,7 +14,7 @@ use std::task::Poll;
 use futures_lite::future::yield_now;
 use kontiki_datadir::spool::{Spool, SpoolError};
 use kontiki_engine::base::limits::{SEGMENT_SIZE_BYTES, SNAPSHOT_CHUNK_BYTES};
-use kontiki_engine::keyspace::snapshots::SnapshotHandle;
+use kontiki_engine::keyspace::walk::snapshots::SnapshotHandle;
 use kontiki_etcd::api::status::{Code, Status};
 use kontiki_etcd::backup::export::Chunk;
 use kontiki_runtime::io::memory_budget;

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use futures_lite::future::zip;
 use kontiki_engine::keyspace::request::KeyspaceError;
-use kontiki_engine::keyspace::version_scan::{
+use kontiki_engine::keyspace::walk::version_scan::{
     Batch, Hashed, ScanRequest, ScanResponse, ScanScope, VersionScan,
 };
 use kontiki_engine::shard::event::{Caller, LocalRequest, Refusal};

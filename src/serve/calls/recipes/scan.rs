@@ -2,7 +2,7 @@
 
 use std::ops::Deref;
 
-use kontiki_engine::keyspace::version_scan::{ScanRequest, ScanResponse};
+use kontiki_engine::keyspace::walk::version_scan::{ScanRequest, ScanResponse};
 use kontiki_engine::shard::event::{Header, ReadRequest, Refusal, Response};
 use kontiki_etcd::api::status::{self, Status};
 use kontiki_runtime::io::background::OwnCpu;

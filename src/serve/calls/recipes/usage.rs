@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kontiki_engine::base::ShardId;
-use kontiki_engine::keyspace::usage::{Sizes, UsageScan};
+use kontiki_engine::keyspace::read::usage::{Sizes, UsageScan};
 use kontiki_engine::shard::event::{Caller, Header, LocalRequest, ReadRequest, Response};
 use kontiki_etcd::api::convert;
 use kontiki_etcd::api::status::{self, Status};

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kontiki_engine::base::ShardId;
 use kontiki_engine::base::limits::CHANGES_BYTES_MAX;
 use kontiki_engine::keyspace::auth::{AuthError, AuthTable};
-use kontiki_engine::keyspace::events::Event;
+use kontiki_engine::keyspace::read::events::Event;
 use kontiki_engine::shard::event::{Changes, Header};
 use kontiki_engine::shard::feed::{Batch, KeyPosition};
 use kontiki_engine::shard::watch::{State, WatchCursor};

@@ -33,7 +33,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_engine::base::planted::Planted;
 use kontiki_engine::base::{CoreId, ShardId};
-use kontiki_engine::keyspace::events::EventsCompacted;
+use kontiki_engine::keyspace::read::events::EventsCompacted;
 use kontiki_engine::shard::event::{
     Answer, Caller, Changes, ClientRequest, Header, Refusal, Request, Response,
 };

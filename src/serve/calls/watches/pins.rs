@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kontiki_engine::keyspace::compact::Pin;
+use kontiki_engine::keyspace::reclaim::compact::Pin;
 
 use crate::budget::stall::Stall;
 use crate::limits::{WATCH_LEADER_LOOK, WATCH_PINNED_MAX};

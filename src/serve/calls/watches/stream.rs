@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 use kontiki_engine::base::ShardId;
-use kontiki_engine::keyspace::events::Event;
+use kontiki_engine::keyspace::read::events::Event;
 use kontiki_engine::shard::event::{Caller, Header};
 use kontiki_engine::shard::watch::{Delivery, WatchCursor};
 use kontiki_etcd::api::status::Status;

@@ -16,7 +16,7 @@ use std::time::Duration;
 use kontiki_engine::base::ShardId;
 use kontiki_engine::base::prng::Prng;
 use kontiki_engine::keyspace::auth::TokenDigest;
-use kontiki_engine::keyspace::events::Event;
+use kontiki_engine::keyspace::read::events::Event;
 use kontiki_engine::keyspace::v2::ReadKind;
 use kontiki_engine::shard::event::{
     Answer, AuthResponse, Caller, ClientRequest, LocalRequest, ReadRequest, Refusal, Request,

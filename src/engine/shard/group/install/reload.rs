@@ -15,7 +15,7 @@ use bytes::Bytes;
 use super::{Incoming, Whole};
 use crate::base::limits::{TRANSFER_BLOCK_STEPS, TRANSFER_READ_BLOCKS};
 use crate::checkpoint::Reader;
-use crate::keyspace::cold::MemoryUse;
+use crate::keyspace::reclaim::cold::MemoryUse;
 use crate::keyspace::steps::Steps;
 use crate::raft::Role;
 use crate::shard::Shard;

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_engine::keyspace::Keyspace;
-use kontiki_engine::keyspace::apply::{ApplyJob, ApplyResponse};
-use kontiki_engine::keyspace::cursor::CursorJob;
-use kontiki_engine::keyspace::effects::{ArchivedEffect, Effect};
-use kontiki_engine::keyspace::range::RangeJob;
+use kontiki_engine::keyspace::read::cursor::CursorJob;
+use kontiki_engine::keyspace::read::range::RangeJob;
 use kontiki_engine::keyspace::revision::View;
 use kontiki_engine::keyspace::steps::Steps;
-use kontiki_engine::keyspace::txn::PlanJob;
+use kontiki_engine::keyspace::write::apply::{ApplyJob, ApplyResponse};
+use kontiki_engine::keyspace::write::effects::{ArchivedEffect, Effect};
+use kontiki_engine::keyspace::write::txn::PlanJob;
 use kontiki_engine::shard::event::{ReadRequest, Refusal, Request, Response};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_serve::limits::{EDGE_STALL_MS_SHORT, EDGE_TICK_MS};

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use kontiki_engine::keyspace::Keyspace;
 use kontiki_engine::keyspace::request::KeyspaceError;
 use kontiki_engine::keyspace::steps::Steps;
-use kontiki_engine::keyspace::version_scan::{ScanJob, ScanRequest, ScanResponse, VersionScan};
+use kontiki_engine::keyspace::walk::version_scan::{
+    ScanJob, ScanRequest, ScanResponse, VersionScan,
+};
 use kontiki_engine::shard::event::{LocalRequest, ReadRequest, Refusal, Request, Response};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_serve::limits::{HASH_ATTEMPTS_MAX, RECIPE_PAUSE};

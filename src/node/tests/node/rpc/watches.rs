@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use kontiki_engine::base::{Instant, LeaseId, ShardId, Term};
-use kontiki_engine::keyspace::events::{ChangedKeys, Event};
+use kontiki_engine::keyspace::read::events::{ChangedKeys, Event};
 use kontiki_engine::keyspace::request::KeyValue;
 use kontiki_engine::keyspace::revision::Revision;
 use kontiki_engine::shard::LeaderLoss;

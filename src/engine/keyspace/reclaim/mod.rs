@@ -1,0 +1,7 @@
+//! Background work that frees memory: compaction, relocation and packing. It changes no response.
+
+pub mod cold;
+pub mod compact;
+pub(super) mod packing;
+pub mod relocate;
+pub(super) mod sweep;
