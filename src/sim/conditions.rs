@@ -16,8 +16,8 @@ use kontiki_engine::wal::Geometry;
 use super::Options;
 use super::dice::Dice;
 use super::network::Weather;
-use super::runbooks::Runbook;
-use super::upgrades::Setup;
+use crate::operator::runbooks::Runbook;
+use crate::operator::upgrades::Setup;
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

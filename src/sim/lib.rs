@@ -10,55 +10,25 @@
 //!                        `-> checkers
 //! ```
 
-mod breaks;
 pub mod checker;
 mod clients;
 pub mod clock;
 mod cluster;
 pub mod conditions;
-mod cuts;
 pub mod dice;
-#[cfg(test)]
-mod differences;
 pub mod disk;
-mod ending;
-mod estranged;
 pub mod events;
 mod faults;
-mod flags;
-mod floods;
-mod hung;
-mod lasting;
-mod levels;
-mod life;
 mod member;
-mod narrow;
 pub mod network;
-mod observe;
-mod operator;
-mod perform;
-mod pledged;
-mod post;
-pub mod quotas;
-mod recovery;
+pub mod operator;
 pub mod report;
-mod rolling;
-pub mod runbooks;
 mod schedule;
 #[cfg(test)]
 mod scripted;
-mod scrub;
-mod sessions;
 mod shards;
 mod siblings;
-mod snapshots;
-mod stops;
 pub mod trace;
-pub mod upgrades;
-mod v2;
-mod watchers;
-mod workload;
-mod writes;
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};

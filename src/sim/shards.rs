@@ -18,7 +18,7 @@ use super::member::Member;
 use super::report::Statistics;
 use super::siblings::{MAIL_TIME, News, SIBLING_CORE};
 use super::trace::Trace;
-use super::workload::LEASES_USED;
+use crate::clients::workload::LEASES_USED;
 
 /// Time within which prefix shards follow the end of a lease, without faults.
 const FOLLOW_TIME: Duration = Duration::from_secs(1);

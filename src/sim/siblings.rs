@@ -12,7 +12,7 @@ use kontiki_engine::shard::event::{
 
 use super::clock::Moment;
 use super::cluster::{Cluster, Next};
-use super::cuts::Cuts;
+use crate::faults::cuts::Cuts;
 
 /// Core in the tickets of shards. Their connection is the shard, and their generation is the life of its replica.
 pub(super) const SIBLING_CORE: u32 = 3;

@@ -4,10 +4,13 @@
 //! Checkers receive observations only, so a test can show each of them a violation made by hand. The first violation
 //! ends the run.
 
+mod ending;
 pub mod history;
 pub mod leases;
 pub mod members;
 pub mod model;
+mod observe;
+mod pledged;
 pub mod pledges;
 pub mod replicas;
 pub mod watches;

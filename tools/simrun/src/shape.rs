@@ -2,7 +2,7 @@
 
 use kontiki_engine::base::planted::Defect;
 use kontiki_sim::conditions::Conditions;
-use kontiki_sim::runbooks::Runbook;
+use kontiki_sim::operator::runbooks::Runbook;
 
 use crate::PEERS;
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use kontiki_sim::conditions::FaultKind;
+use kontiki_sim::operator::runbooks::Runbook;
 use kontiki_sim::report::{Report, Statistics};
-use kontiki_sim::runbooks::Runbook;
 use kontiki_sim::trace::Keep;
 use kontiki_sim::{Options, run};
 
