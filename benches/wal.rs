@@ -10,13 +10,13 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kontiki_client::clock::Clock;
 use kontiki_datadir::log::{LogDone, LogJob, LogWriter, WriteMode};
 use kontiki_datadir::segments::{DiskResponse, DiskSettings, DiskThread};
 use kontiki_datadir::{identity, segments};
 use kontiki_engine::base::limits::{KIB, MIB, PAGE_SIZE_BYTES};
 use kontiki_engine::base::{ClusterId, Incarnation, Index, MemberId, ShardId, Term};
 use kontiki_engine::wal::{Appender, CommitStep, Geometry, LogIdentity, PreparedSegment};
+use kontiki_host::clock::Clock;
 use kontiki_replica::driver::active::LogBytes;
 use kontiki_runtime::io::mmap::MappedSegment;
 use kontiki_runtime::io::placement::{CoreRequest, choose, start};

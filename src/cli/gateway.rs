@@ -8,12 +8,12 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
-use kontiki_client::dial::dns::look_up_srv;
-use kontiki_client::dial::hosts;
 use kontiki_client::flags::{listed, parse_endpoint};
-use kontiki_client::tls::ClientFiles;
 use kontiki_engine::base::url::Url;
 use kontiki_gateway::{ADDRESSES_MAX, Settings};
+use kontiki_host::dial::dns::look_up_srv;
+use kontiki_host::dial::hosts;
+use kontiki_host::tls::ClientFiles;
 use kontiki_node::config::{EXIT_USAGE, LogFormat, LogLevel, LogOutput, LogSettings};
 use kontiki_node::logging;
 use kontiki_runtime::io::heap;

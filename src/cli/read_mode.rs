@@ -7,10 +7,10 @@ use std::path::Path;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use kontiki_client::flags::parse_endpoint;
-use kontiki_client::tls::access::Login;
 use kontiki_client::{self as client, Client, ClientError, Settings};
 use kontiki_engine::base::limits::CLIENT_CALL_TIME_MAX;
 use kontiki_engine::raft::ReadMode;
+use kontiki_host::tls::access::Login;
 use kontiki_node::config::{ConfigError, Given, Place, Url};
 
 use crate::connect::flags::Flags;

@@ -12,8 +12,8 @@ use std::time::Duration;
 use kontiki_engine::base::Instant;
 use kontiki_engine::base::url::{Url, socket_file};
 
-use crate::dial::hosts;
 use crate::{ClientError, now};
+use kontiki_host::dial::hosts;
 
 /// Limit of remembered names. Only a process that outlives many members reaches it.
 const NAMES_MAX: usize = 1_024;

@@ -20,12 +20,12 @@ use rustls::ClientConfig;
 use crate::calls::Unary;
 use crate::dialer::Dialer;
 use crate::flags::parse_endpoint;
-use crate::tls::access::{ClientAccess, Login};
 use crate::{
     CallError, Channel, ChannelSettings, ClientError, KeepAlive, NEVER, Request, Retry, TICK, now,
     pause,
 };
 use crate::{addresses, identity};
+use kontiki_host::tls::access::{ClientAccess, Login};
 
 type Outcome<T = ()> = Result<T, CallError>;
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 use kontiki_engine::base::Instant;
 use kontiki_engine::base::url::Url;
 
-use crate::dial::ATTEMPT_DELAY;
 use crate::{Channel, ChannelSettings, ClientError, NEVER, TICK, addresses, identity, now};
+use kontiki_host::dial::ATTEMPT_DELAY;
 
 #[derive(Clone)]
 pub(crate) struct Dialer {

@@ -7,8 +7,8 @@ use kontiki_etcd::api::status::{Code, Status};
 use kontiki_http2::Closed;
 
 use crate::response::code_of;
-use crate::tls::TlsError;
 use crate::tls_error_text;
+use kontiki_host::tls::TlsError;
 
 /// Why there is no response.
 #[derive(Debug, thiserror::Error)]

@@ -7,9 +7,9 @@ use std::process::Command;
 use clap::builder::BoolishValueParser;
 use kontiki_engine::base::url::{Url, UrlFault};
 
-use crate::dial::dns::look_up_srv;
-use crate::tls::ClientFiles;
-use crate::tls::access::Login;
+use kontiki_host::dial::dns::look_up_srv;
+use kontiki_host::tls::ClientFiles;
+use kontiki_host::tls::access::Login;
 
 const ENDPOINT_DEFAULT: &str = "127.0.0.1:2379";
 

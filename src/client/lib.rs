@@ -6,17 +6,11 @@
 
 pub mod addresses;
 pub mod advice;
-pub mod clock;
-pub mod dial;
 pub mod duration;
 pub mod flags;
 pub mod metrics;
-pub mod mounts;
-pub mod permission;
 pub mod shell;
 pub mod ssh;
-pub mod text;
-pub mod tls;
 
 mod calls;
 mod channel;
@@ -48,8 +42,9 @@ pub use self::line::time_left;
 pub use self::migration::Unstarted;
 pub use self::response::ResponseFields;
 pub use self::retry::{NEVER, Retry, TICK, now, wait};
-pub use crate::clock::pause;
-use crate::tls::TlsError;
+pub use kontiki_host::clock::pause;
+use kontiki_host::permission;
+use kontiki_host::tls::TlsError;
 
 /// Returns a member's current mode of linearizable reads.
 pub fn read_mode(client: &mut Client) -> Result<ReadMode, ClientError> {
@@ -102,7 +97,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::tls::access::ClientAccess;
+    use kontiki_host::tls::access::ClientAccess;
 
     /// No connection on loopback takes so long.
     const PATIENCE: Duration = Duration::from_secs(3);

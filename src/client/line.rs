@@ -11,8 +11,8 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustls::{ClientConfig, ClientConnection};
 use socket2::{Domain, SockAddr, Socket, Type};
 
-use crate::tls::{explain, for_host};
 use crate::{ClientError, now};
+use kontiki_host::tls::{explain, for_host};
 
 /// Bytes of one read.
 const READ_BYTES_MAX: usize = 64 << 10;
@@ -37,7 +37,7 @@ impl Line {
                 socket.connect_timeout(&SockAddr::unix(file)?, time_max)?;
                 socket
             }
-            None => crate::dial::connect(addresses, time_left(due)?.min(time_max))?,
+            None => kontiki_host::dial::connect(addresses, time_left(due)?.min(time_max))?,
         };
         socket.set_nonblocking(true)?;
         let session = |tls: &Arc<ClientConfig>| {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kontiki_engine::base::Instant;
 
-use crate::clock::{Clock, pause};
+use kontiki_host::clock::{Clock, pause};
 
 /// Pause before the next attempt, and between two looks at signals and input.
 pub const TICK: Duration = Duration::from_millis(100);

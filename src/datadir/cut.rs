@@ -11,9 +11,9 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use kontiki_client::clock::wall;
 use kontiki_engine::base::limits::{CUT_RECORDS_MAX, PAGE_SIZE_BYTES};
 use kontiki_engine::wal::{Cut, Geometry, SegmentSequence, UnreadablePages};
+use kontiki_host::clock::wall;
 
 use super::damaged::set_aside;
 use super::directory::{DirectoryError, explain, may_exist, read_file, replace_file};

@@ -9,9 +9,9 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::time::Duration;
 
-use kontiki_client::clock::Clock;
-use kontiki_client::mounts;
 use kontiki_engine::base::limits::PAGE_SIZE_BYTES;
+use kontiki_host::clock::Clock;
+use kontiki_host::mounts;
 
 /// Types of tmpfs and ramfs, from statfs(2).
 const IN_MEMORY: [u32; 2] = [0x0102_1994, 0x8584_58f6];

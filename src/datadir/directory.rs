@@ -9,9 +9,9 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kontiki_client::clock::pause;
-use kontiki_client::permission;
 use kontiki_engine::base::ShardId;
+use kontiki_host::clock::pause;
+use kontiki_host::permission;
 use rustix::fs::{FlockOperation, flock, syncfs};
 
 use super::imported::{self, EtcdData};

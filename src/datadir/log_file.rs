@@ -16,9 +16,9 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use kontiki_client::clock::pause;
 use kontiki_engine::base::limits::PAGE_SIZE_BYTES;
 use kontiki_engine::frame::PageBuffer;
+use kontiki_host::clock::pause;
 use kontiki_runtime::io::fatal::fatal;
 use kontiki_runtime::io::mmap::{MappedSegment, dirtied_bytes};
 use rustix::param::page_size;

@@ -11,9 +11,9 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kontiki_client::clock::pause;
 use kontiki_engine::base::limits::PAGE_SIZE_BYTES;
 use kontiki_engine::frame::PageBuffer;
+use kontiki_host::clock::pause;
 use kontiki_runtime::io::random::random_u128;
 use rustix::fs::{Advice, fadvise};
 
@@ -156,7 +156,7 @@ mod tests {
     /// Goal: a pending wake-up of the thread does not shorten the pause before a second read.
     #[test]
     fn pause_outlasts_a_wake_up() {
-        let clock = kontiki_client::clock::Clock::new();
+        let clock = kontiki_host::clock::Clock::new();
         let begun = clock.now();
         std::thread::current().unpark();
         pause_after_read_error();

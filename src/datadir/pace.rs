@@ -11,9 +11,9 @@ use std::cell::RefCell;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use kontiki_client::clock::{Clock, pause};
 use kontiki_engine::base::Instant;
 use kontiki_engine::base::limits::{KIB, MIB};
+use kontiki_host::clock::{Clock, pause};
 
 /// Size of a step at full speed.
 const STEP_BYTES_MAX: usize = MIB as usize;

@@ -17,12 +17,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use kontiki_client::advice::absence::{Absence, METRIC};
-use kontiki_client::clock::pause;
 use kontiki_engine::base::limits::SEGMENT_SIZE_BYTES;
 use kontiki_engine::base::{Index, ShardId};
 use kontiki_engine::checkpoint::{CheckpointId, Source};
 use kontiki_engine::wal::SegmentSequence;
+use kontiki_host::absence::{Absence, METRIC};
+use kontiki_host::clock::pause;
 use kontiki_runtime::io::background::spawn_background;
 use kontiki_runtime::io::mailbox::Sender;
 use kontiki_runtime::io::meters::gauges;

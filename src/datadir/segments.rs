@@ -14,9 +14,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crossbeam::channel::{Receiver, RecvTimeoutError};
-use kontiki_client::clock::Clock;
 use kontiki_engine::base::limits::{DISK_REQUESTS_MAX, PAGE_SIZE_BYTES};
 use kontiki_engine::frame::PageBuffer;
+use kontiki_host::clock::Clock;
 use kontiki_runtime::io::background::{NotTaken, RequestThread};
 use kontiki_runtime::io::mailbox;
 use kontiki_runtime::io::mmap::read_ahead;

@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::time::Duration;
 
-use kontiki_client::clock;
-use kontiki_client::tls::TlsError;
-use kontiki_client::tls::certificate::Certificate;
-use kontiki_client::tls::expiry::Expiry;
-use kontiki_client::tls::files::{certificates, file_error};
+use kontiki_host::clock;
+use kontiki_host::tls::TlsError;
+use kontiki_host::tls::certificate::Certificate;
+use kontiki_host::tls::expiry::Expiry;
+use kontiki_host::tls::files::{certificates, file_error};
 use kontiki_runtime::tls::SelfSigned;
 use rcgen::{CertificateParams, DnType, KeyPair};
 

@@ -8,9 +8,9 @@ use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use kontiki_client::tls::{explain, for_host};
 use kontiki_client::{ClientError, time_left};
 use kontiki_engine::base::Instant;
+use kontiki_host::tls::{explain, for_host};
 use kontiki_runtime::tls::has_host;
 use rustls::client::ResolvesClientCert;
 use rustls::pki_types::CertificateDer;

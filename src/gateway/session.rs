@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use kontiki_client::tls::ClientFiles;
 use kontiki_client::{Channel, ChannelSettings, ClientError, Request, identity, now};
 use kontiki_engine::base::Instant;
 use kontiki_engine::base::url::Url;
@@ -18,6 +17,7 @@ use kontiki_etcd::api::pb::Message as _;
 use kontiki_etcd::api::pb::etcdserverpb::{MemberListRequest, StatusRequest};
 use kontiki_etcd::api::pb::health::HealthCheckRequest;
 use kontiki_etcd::api::status::{NO_LEADER, NOT_FOR_LEARNERS, TOO_MANY_REQUESTS};
+use kontiki_host::tls::ClientFiles;
 use rustls::ClientConfig;
 
 use super::Settings;

@@ -13,7 +13,7 @@ pub(crate) use self::revision::{Lease, Revision};
 
 /// Returns the wall time in milliseconds since the Unix epoch.
 pub(crate) fn wall_ms() -> i64 {
-    i64::try_from(kontiki_client::clock::wall().as_millis()).unwrap_or(i64::MAX)
+    i64::try_from(kontiki_host::clock::wall().as_millis()).unwrap_or(i64::MAX)
 }
 
 /// Formats such a time as RFC 3339, in UTC.

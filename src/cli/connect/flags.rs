@@ -7,8 +7,8 @@ use clap::builder::BoolishValueParser;
 use clap::{Arg, Args, Command, FromArgMatches, Parser, ValueEnum};
 use kontiki_client::flags::ClusterFlags;
 pub(crate) use kontiki_client::flags::variable;
-use kontiki_client::tls::access::{ClientAccess, Login};
 use kontiki_client::{Client, KeepAlive, Settings};
+use kontiki_host::tls::access::{ClientAccess, Login};
 use kontiki_node::config::{Kind, Value, ValueError};
 
 use super::cobra;

@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use kontiki_client::tls::ClientFiles;
+use kontiki_host::tls::ClientFiles;
 use rcgen::ExtendedKeyUsagePurpose::{self, ClientAuth, ServerAuth};
 use rcgen::{CertificateParams, SanType};
 

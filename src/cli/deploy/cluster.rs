@@ -3,8 +3,6 @@
 use std::time::Duration;
 
 use kontiki_client::metrics::Metrics;
-use kontiki_client::tls::ClientFiles;
-use kontiki_client::tls::access::ClientAccess;
 use kontiki_client::{Client, ClientError, Request, Retry, Unstarted, now, shown};
 use kontiki_engine::keyspace::auth::AuthError;
 use kontiki_engine::shard::event::{MigrationRefusal, Refusal};
@@ -13,6 +11,8 @@ use kontiki_etcd::api::pb::kontiki::{
     MigrationPhase, MigrationRequest, MigrationResponse, TimeoutsRequest, TimeoutsResponse,
 };
 use kontiki_etcd::api::status::Code;
+use kontiki_host::tls::ClientFiles;
+use kontiki_host::tls::access::ClientAccess;
 use kontiki_node::config::Url;
 
 use super::checks::REQUEST_BYTES_MIN;

@@ -1,7 +1,7 @@
 //! The inventory as JSON, for `kontiki-load benchmark` of the same version. Touches no host, and prints no secret.
 
 use kontiki_client::shell::quote;
-use kontiki_client::tls::ClientFiles;
+use kontiki_host::tls::ClientFiles;
 use serde_json::{Value, json};
 
 use super::files::DROP_IN_PATH;

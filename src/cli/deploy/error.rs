@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 
 use kontiki_client::ClientError;
-use kontiki_client::advice::absence::Absence;
 use kontiki_client::advice::findings::Finding;
-use kontiki_client::permission;
 use kontiki_datadir::directory::DirectoryError;
+use kontiki_host::absence::Absence;
+use kontiki_host::permission;
 use kontiki_node::server::{RestoreError, SettingFileError};
 
 use super::authority::Flaw;

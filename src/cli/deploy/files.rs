@@ -6,8 +6,8 @@ use std::path::Path;
 
 use aws_lc_rs::digest::SHA256;
 use kontiki_client::shell::quote;
-use kontiki_client::text::decode;
 use kontiki_engine::base::limits::CONFIG_FILE_SIZE_BYTES_MAX;
+use kontiki_host::text::decode;
 use kontiki_node::server::read_root_password;
 
 use super::certificates::Certificates;

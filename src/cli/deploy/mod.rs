@@ -49,7 +49,7 @@ use cluster::{Cluster, Writes};
 use error::Error;
 use inventory::Inventory;
 use kontiki_client::shell;
-use kontiki_client::tls::ClientFiles;
+use kontiki_host::tls::ClientFiles;
 use rounds::{converge, replace_ca, replace_cluster, rotate};
 use steps::Deployment;
 

@@ -8,8 +8,8 @@ use Step::{
     Install, Package, Preflight, Promote, Remove, SetAside, Stage, Start, Stop, Uninstall, Update,
 };
 use kontiki_client::ClientError;
-use kontiki_client::advice::absence::Absence;
 use kontiki_etcd::api::pb::etcdserverpb::Member;
+use kontiki_host::absence::Absence;
 
 use super::Arguments;
 use super::cluster::member_at;

@@ -10,9 +10,9 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use kontiki_client::clock;
 use kontiki_client::shell::{join, quote};
 use kontiki_etcd::backup::digest::FileDigest;
+use kontiki_host::clock;
 use kontiki_node::server::{RestoreError, check_backup};
 
 use super::error::Error;

@@ -6,8 +6,8 @@
 use std::fs;
 use std::path::Path;
 
-use kontiki_client::clock;
 use kontiki_datadir::directory::{exists, rename_durably};
+use kontiki_host::clock;
 
 use super::authority::{Authority, Mode, read, store};
 use super::error::Error;

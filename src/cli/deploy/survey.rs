@@ -1,12 +1,12 @@
 //! The survey of all hosts.
 
-use kontiki_client::advice::absence::Absence;
 use kontiki_client::advice::findings::missing_data;
 use kontiki_client::at_all;
 use kontiki_client::metrics::Metrics;
 use kontiki_client::shell::quote;
 use kontiki_etcd::api::pb::etcdserverpb::StatusResponse;
 use kontiki_etcd::api::pb::kontiki::TimeoutsResponse;
+use kontiki_host::absence::Absence;
 
 use super::cluster::Writes;
 use super::error::Error;

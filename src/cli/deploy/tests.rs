@@ -4,10 +4,10 @@ use std::path::Path;
 
 use clap::Parser as _;
 use kontiki_client::ClientError;
-use kontiki_client::advice::absence::Absence;
 use kontiki_client::metrics::Metrics;
 use kontiki_etcd::api::pb::etcdserverpb::{DowngradeInfo, Member, StatusResponse};
 use kontiki_etcd::api::pb::kontiki::TimeoutsResponse;
+use kontiki_host::absence::Absence;
 
 use super::plan::{Facts, Plan, Staged};
 use super::report::Report;

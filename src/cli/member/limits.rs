@@ -6,7 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kontiki_client::clock;
+use kontiki_host::clock;
 use kontiki_node::config::{MemoryPlan, meminfo_bytes};
 use kontiki_runtime::io::memory_budget;
 

@@ -7,9 +7,9 @@ pub(crate) mod offline;
 use std::path::Path;
 use std::process::ExitCode;
 
-use kontiki_client::permission;
 use kontiki_datadir::directory::may_exist;
 use kontiki_engine::base::limits::CONFIG_FILE_SIZE_BYTES_MAX;
+use kontiki_host::permission;
 use kontiki_node::config::{
     self, Config, ConfigError, ConfigErrors, ConfigFile, Invocation, Notice,
 };

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use finding::{Finding, Verdict};
-use kontiki_client::permission;
+use kontiki_host::permission;
 use kontiki_runtime::io::retransmission;
 use machine::Machine;
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use kontiki_client::mounts::{self, Mount};
+use kontiki_host::mounts::{self, Mount};
 
 use super::finding::Finding;
 use super::machine::Machine;

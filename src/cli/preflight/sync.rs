@@ -8,9 +8,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
-use kontiki_client::clock::Clock;
 use kontiki_datadir::log::WriteMode;
 use kontiki_datadir::segments::trial_segment;
+use kontiki_host::clock::Clock;
 
 use super::finding::Finding;
 use crate::terminal::Interrupt;

@@ -3,8 +3,8 @@
 use kontiki_engine::base::limits::SPACE_WARNING_PERCENT;
 use kontiki_etcd::api::pb::etcdserverpb::{Member, StatusResponse};
 
-use super::absence::{self, Absence};
 use crate::metrics::{Metrics, label};
+use kontiki_host::absence::{self, Absence};
 
 /// Share of the quota or of the memory budget above which there is a warning.
 const FULL_SHARE: f64 = SPACE_WARNING_PERCENT as f64 / 100.0;

@@ -3,7 +3,6 @@
 //! `kontiki ctl explain`, `kontiki tune`, the load tool and the console gather the facts in their own ways, and share these rules. Must
 //! never do I/O.
 
-pub mod absence;
 pub mod choice;
 pub mod conclusion;
 pub mod failover;

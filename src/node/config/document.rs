@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use kontiki_client::text::decode;
+use kontiki_host::text::decode;
 use serde::de::{Deserialize, DeserializeOwned, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_saphyr::{
     DuplicateKeyPolicy, Error, MessageFormatter as _, NonFiniteFloatPolicy, Options, Spanned,

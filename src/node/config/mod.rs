@@ -49,9 +49,9 @@ pub use stateful_set::{REPLICAS_MAX, StatefulSet};
 pub use value::{Kind, Value, ValueError};
 pub use version::{ETCD_VERSION, KONTIKI_VERSION, version};
 
-use kontiki_client::tls::ClientFiles;
-use kontiki_client::tls::access::ClientAccess;
 pub use kontiki_datadir::log::WriteMode as WalWrite;
+use kontiki_host::tls::ClientFiles;
+use kontiki_host::tls::access::ClientAccess;
 pub use kontiki_runtime::io::backend::Backend as IoBackend;
 pub use kontiki_runtime::io::placement::CoreRequest as Cores;
 pub use kontiki_runtime::tls::TlsSettings;

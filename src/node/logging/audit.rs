@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use crossbeam::channel::{Receiver, bounded};
 use jiff::Timestamp;
-use kontiki_client::clock;
-use kontiki_client::permission;
+use kontiki_host::clock;
+use kontiki_host::permission;
 use kontiki_runtime::io::background::spawn_background;
 use kontiki_serve::observe::audit::{AuditEntry, AuditLog};
 

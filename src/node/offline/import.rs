@@ -10,7 +10,6 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-use kontiki_client::permission;
 use kontiki_datadir::checkpoint::PacedFile;
 use kontiki_datadir::directory::{
     DataDirectory, DirectoryError, exists, files_in, lock_file, remove_directory,
@@ -23,6 +22,7 @@ use kontiki_etcd::migration::snap::Configuration;
 use kontiki_etcd::migration::v2::V2Tree;
 use kontiki_etcd::migration::wal::{self, FileName, Log, Reader, WalError};
 use kontiki_etcd::migration::{Database, MigrationError};
+use kontiki_host::permission;
 use kontiki_runtime::io::heap;
 use rustix::fs::FlockOperation;
 

@@ -4,7 +4,6 @@ use std::io;
 use std::path::PathBuf;
 use std::rc::Rc;
 
-use kontiki_client::clock::Clock;
 use kontiki_datadir::checkpoint::{Unusable, load_newest};
 use kontiki_datadir::directory::{DataDirectory, DirectoryError, check_readable, exists};
 use kontiki_datadir::held::HeldFile;
@@ -22,6 +21,7 @@ use kontiki_engine::shard::held::Held;
 use kontiki_engine::shard::replay::{Replayed, Replayer};
 use kontiki_engine::shard::restart::{self, Cause, Failure, Restart, Step};
 use kontiki_engine::wal::{Damage, Geometry, LogIdentity, Recovered, UnreadablePages};
+use kontiki_host::clock::Clock;
 use kontiki_replica::driver::heap_meter::HeapMeter;
 use kontiki_replica::driver::recovery::describe_loss;
 use kontiki_runtime::io::memory_budget;

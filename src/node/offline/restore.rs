@@ -31,10 +31,10 @@ use super::lost_users;
 use super::manifest::{self, Manifest};
 use super::origin::{Origin, Stored};
 use crate::config::{Founding, texts};
-use kontiki_client::permission;
 use kontiki_datadir::checkpoint::{PacedFile, load_newest, store_received};
 use kontiki_datadir::directory::{DataDirectory, DirectoryError, explain};
 use kontiki_datadir::identity::Identity;
+use kontiki_host::permission;
 
 /// Directory inside a new data directory, from which the point of an archive is restored.
 pub const POINT_DIRECTORY: &str = "restoring.point";

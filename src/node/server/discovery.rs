@@ -8,14 +8,14 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use kontiki_client::clock::pause;
-use kontiki_client::dial::dns::{is_refusal, look_up_srv};
-use kontiki_client::tls::access::ClientAccess;
 use kontiki_client::{CallError, Client, ClientError, Retry};
 use kontiki_engine::base::limits::RAFT_MEMBERS_MAX;
 use kontiki_etcd::api::pb::etcdserverpb::range_request::{SortOrder, SortTarget};
 use kontiki_etcd::api::pb::etcdserverpb::{PutRequest, RangeRequest};
 use kontiki_etcd::api::status::Code;
+use kontiki_host::clock::pause;
+use kontiki_host::dial::dns::{is_refusal, look_up_srv};
+use kontiki_host::tls::access::ClientAccess;
 
 use super::peer_urls::is_among;
 use crate::config::texts;

@@ -6,13 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use kontiki_client::clock::Clock;
 use kontiki_engine::base::etcd_ids::member_id;
 use kontiki_engine::base::limits::{
     JOIN_PAUSE, JOIN_TIME_MAX, PEER_HANDSHAKE_SLOW, PEER_HANDSHAKE_TIMEOUT, PEER_PROBE_TIMEOUT,
 };
 use kontiki_engine::base::{ClusterId, MemberId};
 use kontiki_engine::shard::PrefixError;
+use kontiki_host::clock::Clock;
 use kontiki_replica::transport::join::{ClusterView, JoinError, ListedMember, ask};
 use kontiki_runtime::io::executor::{self, ExecutorError, sleep, timeout};
 use kontiki_runtime::tls::Tls;

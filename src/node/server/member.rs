@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use futures_lite::FutureExt;
 use futures_util::future::{join_all, try_join_all};
-use kontiki_client::clock::Clock;
 use kontiki_datadir::identity::{FirstMember, IdentityFiles};
 use kontiki_datadir::log::WriteMode;
 use kontiki_engine::base::limits::{CONNECTION_DRAIN_SECONDS_MAX, HAND_OVER_SECONDS_MAX};
 use kontiki_engine::shard::event::{self, Identity};
+use kontiki_host::clock::Clock;
 use kontiki_replica::driver::core::Mail;
 use kontiki_replica::driver::router::Router;
 use kontiki_runtime::io::core_clock::CoreClock;

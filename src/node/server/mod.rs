@@ -28,8 +28,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_client::clock::Clock;
-use kontiki_client::tls::{TlsError, is_valid_server_name};
 use kontiki_datadir::device::DeviceReport;
 use kontiki_datadir::directory::{DataDirectory, DirectoryError};
 use kontiki_datadir::identity::{self, Identity, IdentityError, IdentityFiles};
@@ -43,6 +41,8 @@ use kontiki_engine::base::url::socket_file;
 use kontiki_engine::base::{ClusterId, MemberId, ShardId};
 use kontiki_engine::shard::Prefixes;
 use kontiki_etcd::api::jwt::KeyError;
+use kontiki_host::clock::Clock;
+use kontiki_host::tls::{TlsError, is_valid_server_name};
 use kontiki_replica::driver::core::Mail;
 use kontiki_runtime::io::backend::{self, Backend, RingRefused};
 use kontiki_runtime::io::mailbox::mailbox;

@@ -7,8 +7,8 @@ use std::io;
 use std::net::{IpAddr, UdpSocket};
 use std::time::Duration;
 
-use kontiki_client::dial::hosts::look_up;
 use kontiki_client::{Retry, now};
+use kontiki_host::dial::hosts::look_up;
 
 use crate::config::{ConfigError, Founding, Url, Urls, flags, texts};
 

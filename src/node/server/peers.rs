@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use kontiki_client::clock::Clock;
 use kontiki_datadir::identity::FirstMember;
 use kontiki_engine::base::{Instant, MemberId};
 use kontiki_engine::shard::Settings;
 use kontiki_engine::shard::event::{Admission, PeerMessage};
+use kontiki_host::clock::Clock;
 use kontiki_replica::driver::group::{PeerEvent, Peers};
 use kontiki_replica::transport::{Arrival, Transport, TransportConfig, TransportStats};
 use kontiki_runtime::io::mailbox::{Receiver, Sender};

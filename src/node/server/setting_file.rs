@@ -6,8 +6,8 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-use kontiki_client::permission;
-use kontiki_client::text::decode;
+use kontiki_host::permission;
+use kontiki_host::text::decode;
 
 use crate::config::REPLICAS_MAX;
 

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use futures_lite::future::{or, yield_now};
 use futures_rustls::TlsStream;
-use kontiki_client::tls::TlsError;
 use kontiki_datadir::self_signed;
+use kontiki_host::tls::TlsError;
 use kontiki_runtime::io::client_stream::ClientStream;
 use kontiki_runtime::io::executor::{note_heavy_work, sleep, timeout};
 use kontiki_runtime::io::net::Accepted;

@@ -15,7 +15,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use kontiki_client::clock::Clock;
 use kontiki_datadir::checkpoint::{CheckpointResponse, CheckpointThread};
 use kontiki_datadir::identity::IdentityFiles;
 use kontiki_datadir::log::{LogDone, LogWriter};
@@ -28,6 +27,7 @@ use kontiki_engine::shard::Shard;
 use kontiki_engine::shard::event::{Answer, ClientRequest, Effects, EndReason, Event};
 use kontiki_engine::shard::feed::Feed;
 use kontiki_engine::wal::{self, SegmentSequence};
+use kontiki_host::clock::Clock;
 use kontiki_runtime::io::executor::{Queue, Sleep, poll_timer, run_first, sleep, yield_if_needed};
 use kontiki_runtime::io::fatal::fatal;
 use kontiki_runtime::io::heap;
@@ -510,7 +510,7 @@ impl Turns {
             self.core.shard.set_retransmission_ms(retransmission_ms);
         }
         let memory_used_bytes = self.heap.usage.used_bytes;
-        self.core.shard.set_wall_time(kontiki_client::clock::wall());
+        self.core.shard.set_wall_time(kontiki_host::clock::wall());
         self.hand_in(Event::Tick { memory_used_bytes }, now, steps);
         if tick {
             while let Some(peer) = self.group.peers.take_stalled() {

@@ -6,12 +6,12 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crossbeam::queue::ArrayQueue;
-use kontiki_client::clock::wall;
 use kontiki_engine::base::advice::WINDOW_MINUTES;
 use kontiki_engine::base::{Instant, MemberId, ShardId, Term};
 use kontiki_engine::raft::Body;
 use kontiki_engine::shard::Shard;
 use kontiki_engine::shard::event::PeerMessage;
+use kontiki_host::clock::wall;
 
 use super::group::PeerEvent;
 

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use kontiki_client::clock::{Clock, pause};
 use kontiki_datadir::directory::DirectoryError;
 use kontiki_datadir::diverged;
 use kontiki_datadir::identity::IdentityFiles;
@@ -24,6 +23,7 @@ use kontiki_engine::shard::Shard;
 use kontiki_engine::shard::event::{
     Admission, Effects, EndReason, Event, KnownMembers, LogRead, PeerMessage,
 };
+use kontiki_host::clock::{Clock, pause};
 use kontiki_runtime::io::background::spawn_background;
 use kontiki_runtime::io::executor::{Sleep, poll_timer, sleep};
 use kontiki_runtime::io::fatal::fatal;

@@ -9,11 +9,11 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use crossbeam::channel::{self, bounded};
-use kontiki_client::clock::pause;
 use kontiki_datadir::log::WriteMode;
 use kontiki_datadir::read::read_part;
 use kontiki_engine::shard::event::LogRead;
 use kontiki_engine::wal::SegmentSequence;
+use kontiki_host::clock::pause;
 use kontiki_runtime::io::background::spawn_background;
 use kontiki_runtime::io::fatal::fatal;
 use kontiki_runtime::io::mailbox::{Receiver, Sender, mailbox};

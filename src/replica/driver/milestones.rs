@@ -6,10 +6,10 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 
-use kontiki_client::clock::Clock;
 use kontiki_engine::base::limits::SHARDS_MAX;
 use kontiki_engine::base::{Instant, MemberId, ShardId};
 use kontiki_engine::shard::Shard;
+use kontiki_host::clock::Clock;
 
 /// Notes of one shard. They cover a tenth of a second under the highest load, and longer while the log stalls.
 const NOTES_MAX: u64 = 2_048;

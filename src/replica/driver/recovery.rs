@@ -10,7 +10,6 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 
-use kontiki_client::clock::Clock;
 use kontiki_datadir::checkpoint::{Loaded, Unusable, load_newest};
 use kontiki_datadir::cut::{cut_log, record_cut, set_checkpoints_aside, was_ever_cut};
 use kontiki_datadir::directory::{DirectoryError, failed};
@@ -31,6 +30,7 @@ use kontiki_engine::wal::{
     Appender, Damage, Geometry, LogIdentity, Outcome, Recovered, Recovery, Refusal, SegmentFile,
     SegmentSequence,
 };
+use kontiki_host::clock::Clock;
 use kontiki_runtime::io::background::{run_background, spawn_background};
 use kontiki_runtime::io::executor::yield_to_io;
 use kontiki_runtime::io::heap::Arena;

@@ -70,7 +70,7 @@ mod tests {
     use std::task::Poll;
 
     use super::*;
-    use kontiki_client::clock::Clock;
+    use kontiki_host::clock::Clock;
     use kontiki_runtime::io::executor::run;
 
     /// Goal: a tick follows a turn shortly before its time, and comes without any turn too. A shard that stops being

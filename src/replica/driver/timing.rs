@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kontiki_client::clock::wall;
 use kontiki_engine::base::{Index, Instant, MemberId};
 use kontiki_engine::checkpoint::Source;
 use kontiki_engine::raft::Body;
 use kontiki_engine::shard::Shard;
 use kontiki_engine::shard::event::{CheckpointEffect, Effects, Event, LogEffect, PeerMessage};
+use kontiki_host::clock::wall;
 use kontiki_runtime::io::meters::{METERS, TransferMeters};
 
 /// Beginnings of the work in flight. There is one commit and one checkpoint at a time.

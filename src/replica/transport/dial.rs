@@ -12,11 +12,11 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures_lite::future::or;
-use kontiki_client::clock::Clock;
 use kontiki_engine::base::MemberId;
 use kontiki_engine::base::limits::{PEER_PROMPT_SEGMENT_BYTES, PEER_SETTLED};
 use kontiki_engine::base::prng::Prng;
 use kontiki_engine::base::url::{Url, UrlFault};
+use kontiki_host::clock::Clock;
 use kontiki_runtime::io::dns::resolve;
 use kontiki_runtime::io::executor::{Elapsed, Queue, sleep, spawn_local, timeout};
 use kontiki_runtime::io::net::TcpStream;

@@ -13,7 +13,6 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_client::clock::Clock;
 use kontiki_engine::base::limits::{
     PEER_FLUSH_BYTES_MAX, PEER_FRAME_GROWTH_BYTES_MIN, PEER_PROMPT_QUEUED_BYTES_MAX,
     PEER_RECEIVE_BUFFER_BYTES, PEER_UNKNOWN_FRAME_BYTES_MAX, PEER_UNSENT_BYTES_MAX,
@@ -22,6 +21,7 @@ use kontiki_engine::base::{FeatureLevel, HistoryId, Incarnation, Instant, Member
 use kontiki_engine::frame::records::is_dense;
 use kontiki_engine::frame::{FRAME_HEADER_BYTES, Frame, FrameError, FrameHeader};
 use kontiki_engine::shard::peer_queue::{PeerQueue, is_renewal};
+use kontiki_host::clock::Clock;
 use kontiki_runtime::io::executor::{Queue, spawn_local, timeout, yield_if_needed};
 
 use super::hello::{Hello, Own, Path};

@@ -7,11 +7,11 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use kontiki_client::clock::Clock;
 use kontiki_engine::base::Instant;
 use kontiki_engine::base::limits::{
     PEER_RECONNECT_MAX, PEER_STALL_CHECKS, PEER_STALL_RETRANSMISSIONS,
 };
+use kontiki_host::clock::Clock;
 use kontiki_runtime::io::executor::sleep;
 use kontiki_runtime::io::retransmission::Backoff;
 

@@ -45,7 +45,7 @@ use self::hello::{Own, Path};
 use self::inbox::Inbox;
 use self::table::Table;
 pub use crate::driver::group::PeerEvent as TransportEvent;
-use kontiki_client::clock;
+use kontiki_host::clock;
 use kontiki_runtime::io::executor::{Queue, Task, spawn_local};
 use kontiki_runtime::io::mailbox::{Receiver, Sender};
 use kontiki_runtime::io::net::Listener;

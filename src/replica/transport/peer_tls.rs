@@ -7,7 +7,7 @@ use futures_rustls::TlsStream;
 use rustls::Connection;
 use socket2::Socket;
 
-use kontiki_client::tls::explain;
+use kontiki_host::tls::explain;
 use kontiki_runtime::io::net::TcpStream;
 
 /// Size of one read from the socket: four records.

@@ -32,7 +32,7 @@ impl dyn Clock {
 }
 
 /// The clock of the core this runs on.
-pub struct CoreClock(pub kontiki_client::clock::Clock);
+pub struct CoreClock(pub kontiki_host::clock::Clock);
 
 impl Clock for CoreClock {
     fn now(&self) -> Instant {
@@ -40,7 +40,7 @@ impl Clock for CoreClock {
     }
 
     fn wall(&self) -> Duration {
-        kontiki_client::clock::wall()
+        kontiki_host::clock::wall()
     }
 
     fn sleep(&self, span: Duration) -> Sleep {

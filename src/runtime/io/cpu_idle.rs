@@ -9,8 +9,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use crossbeam::channel::{Sender, bounded};
-use kontiki_client::clock::{Clock, pause};
 use kontiki_engine::base::Instant;
+use kontiki_host::clock::{Clock, pause};
 
 use super::background::spawn_background;
 

@@ -3,9 +3,9 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
-use kontiki_client::dial::dns::look_up_addresses;
-use kontiki_client::dial::hosts;
-use kontiki_client::dial::resolv_conf::ResolvConf;
+use kontiki_host::dial::dns::look_up_addresses;
+use kontiki_host::dial::hosts;
+use kontiki_host::dial::resolv_conf::ResolvConf;
 
 use super::background::run_background;
 

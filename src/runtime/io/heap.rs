@@ -12,9 +12,9 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use kontiki_client::clock::Clock;
 use kontiki_engine::base::Instant;
 use kontiki_engine::base::limits::{KIB, MIB, PAGE_SIZE_BYTES, STAGING_CHUNK_BYTES};
+use kontiki_host::clock::Clock;
 use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
 use tikv_jemalloc_ctl::{Access, stats};
 

@@ -109,7 +109,7 @@ impl<T> Sender<T> {
                 Err(SendError::Closed(_)) => return false,
                 Err(SendError::Full(back)) => batch = back,
             }
-            kontiki_client::clock::pause(SEND_RETRY);
+            kontiki_host::clock::pause(SEND_RETRY);
         }
     }
 

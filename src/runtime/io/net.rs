@@ -12,8 +12,8 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_lite::io::{AsyncRead, AsyncWrite};
-use kontiki_client::clock::{Clock, pause};
 use kontiki_engine::base::limits::{ACCEPTS_PER_TURN_MAX, LISTEN_BACKLOG};
+use kontiki_host::clock::{Clock, pause};
 use rustix::buffer::spare_capacity;
 use rustix::net::{RecvFlags, SendFlags, SocketFlags};
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};

@@ -10,8 +10,8 @@ use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_client::clock::thread_cpu_time;
 use kontiki_engine::base::Instant;
+use kontiki_host::clock::thread_cpu_time;
 use kontiki_stalls::{Account, Cause, Stall, read_cpu_wait};
 
 use super::stalls::{self, Report, STALL_MIN};

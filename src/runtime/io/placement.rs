@@ -392,7 +392,7 @@ mod tests {
         let cpu = choose(&CoreRequest::Count(1)).expect("one core")[0];
         let work = |core: Core, (), ready: Ready| async move {
             ready.succeed();
-            kontiki_client::clock::pause(CORE_FROZEN);
+            kontiki_host::clock::pause(CORE_FROZEN);
             crate::io::executor::yield_to_io().await;
             assert!(core.stats.read().freezes >= 1);
             assert!(core.stats.take_freeze() >= Some(CORE_FROZEN));

@@ -32,7 +32,7 @@ use super::backend::Backend;
 use super::doorbell::store_waker;
 use super::fatal::fatal;
 use super::stats::CoreStats;
-use kontiki_client::clock::Clock;
+use kontiki_host::clock::Clock;
 
 thread_local! {
     static REACTOR: RefCell<Option<Reactor>> = const { RefCell::new(None) };

@@ -25,9 +25,9 @@ use std::time::Duration;
 use async_task::Runnable;
 use crossbeam::queue::SegQueue;
 use glommio::{Latency, LocalExecutorBuilder, Placement, Shares};
-use kontiki_client::clock::Clock;
 use kontiki_engine::base::Instant;
 use kontiki_engine::base::limits::SLICE_TIME_MAX;
+use kontiki_host::clock::Clock;
 use rustix::event::{EventfdFlags, eventfd};
 
 use super::backend::Backend;

@@ -17,9 +17,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use kontiki_client::clock;
 use kontiki_engine::base::limits::KIB;
 use kontiki_engine::base::{CoreId, Instant};
+use kontiki_host::clock;
 
 use crate::io::cpu_idle::CpuIdle;
 use crate::io::stats::CoreStats;

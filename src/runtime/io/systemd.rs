@@ -16,9 +16,9 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
 
-use kontiki_client::clock::Clock;
 use kontiki_engine::base::Instant;
 use kontiki_engine::base::limits::CORE_FROZEN;
+use kontiki_host::clock::Clock;
 use sd_notify::NotifyState;
 
 use super::stats::CoreStats;

@@ -15,8 +15,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{JoinHandle, park_timeout};
 use std::time::Duration;
 
-use kontiki_client::clock::Clock;
 use kontiki_engine::base::limits::CORE_STUCK;
+use kontiki_host::clock::Clock;
 use kontiki_stalls::read_cpu_wait;
 
 use super::fatal::fatal;

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use futures_lite::io::{AsyncRead, AsyncWrite};
 use futures_rustls::TlsConnector;
 use futures_rustls::client::TlsStream;
-use kontiki_client::tls::certificate::Certificate;
-use kontiki_client::tls::files::{certificates, file_error};
-use kontiki_client::tls::{ClientFiles, TlsError, for_host};
+use kontiki_host::tls::certificate::Certificate;
+use kontiki_host::tls::files::{certificates, file_error};
+use kontiki_host::tls::{ClientFiles, TlsError, for_host};
 use rustls::{ClientConfig, ClientConnection};
 
 use super::handshake;

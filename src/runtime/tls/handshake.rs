@@ -4,7 +4,7 @@ use std::io;
 use std::ops::DerefMut;
 
 use futures_lite::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use kontiki_client::tls::explain;
+use kontiki_host::tls::explain;
 use rustls::ConnectionCommon;
 
 use crate::io::pool::Pool;

@@ -17,10 +17,10 @@ use std::time::Duration;
 
 use futures_lite::io::{AsyncRead, AsyncWrite};
 use futures_rustls::{TlsAcceptor, TlsConnector, TlsStream};
-use kontiki_client::tls::certificate::Certificate;
-use kontiki_client::tls::files::provider;
-use kontiki_client::tls::names::Hosts;
-use kontiki_client::tls::{TlsError, TlsVersion, for_host};
+use kontiki_host::tls::certificate::Certificate;
+use kontiki_host::tls::files::provider;
+use kontiki_host::tls::names::Hosts;
+use kontiki_host::tls::{TlsError, TlsVersion, for_host};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use rustls::{ClientConnection, CommonState, ServerConnection};
@@ -29,7 +29,7 @@ pub use self::connector::Connector;
 use self::sides::Sides;
 use crate::io::dns::resolve;
 use crate::io::pool::Pool;
-use kontiki_client::clock::pause;
+use kontiki_host::clock::pause;
 
 /// Pause between two looks at the files.
 const LOOK: Duration = Duration::from_secs(1);

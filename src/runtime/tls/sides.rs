@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
 
-use kontiki_client::clock;
-use kontiki_client::tls::files::{client, trust};
-use kontiki_client::tls::identity::Identity;
-use kontiki_client::tls::trust::Trust;
-use kontiki_client::tls::verifier::Clients;
-use kontiki_client::tls::{TlsError, TlsVersion};
+use kontiki_host::clock;
+use kontiki_host::tls::files::{client, trust};
+use kontiki_host::tls::identity::Identity;
+use kontiki_host::tls::trust::Trust;
+use kontiki_host::tls::verifier::Clients;
+use kontiki_host::tls::{TlsError, TlsVersion};
 use prometheus::IntGaugeVec;
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::aws_lc_rs::Ticketer;

@@ -384,7 +384,7 @@ impl Buffers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kontiki_client::clock;
+    use kontiki_host::clock;
     use kontiki_runtime::io::core_clock::CoreClock;
 
     pub(super) fn budget(all: Arc<ClientMemory>, held_bytes_max: u64) -> Rc<Budget> {

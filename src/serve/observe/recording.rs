@@ -6,8 +6,8 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use kontiki_client::clock::{Clock, pause, wall};
 use kontiki_engine::base::MemberId;
+use kontiki_host::clock::{Clock, pause, wall};
 use kontiki_runtime::io::background::spawn_background;
 use kontiki_runtime::io::stalls::{self, Report};
 use kontiki_stalls::{Id, Recording, Retained, Second, StolenTime, Timeline};

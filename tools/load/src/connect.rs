@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use kontiki_client::flags::{ClusterFlags, FlagError, parse_endpoint, variable};
-use kontiki_client::tls::access::Login;
+use kontiki_host::tls::access::Login;
 
 use crate::flags::Failure;
 use crate::wire::{Access, Endpoint};

@@ -349,6 +349,6 @@ pub(crate) fn with_retries<T>(request: impl Fn() -> Result<T>) -> Result<T> {
 fn file_error(path: &Path) -> impl Fn(io::Error) -> ArchiveError {
     |error| ArchiveError::File {
         path: path.to_owned(),
-        source: kontiki_client::permission::explain(path, error),
+        source: kontiki_host::permission::explain(path, error),
     }
 }

@@ -8,10 +8,10 @@ use std::io::ErrorKind;
 use clap::Args;
 use kontiki_client::advice::findings::{Facts, Finding, finding};
 use kontiki_client::advice::survival::{Survival, View};
-use kontiki_client::dial::hosts;
 use kontiki_client::{Client, ClientError, in_parallel, shown};
 use kontiki_engine::keyspace::auth::AuthError;
 use kontiki_etcd::api::pb::etcdserverpb::{Member, MemberListRequest, StatusRequest};
+use kontiki_host::dial::hosts;
 use kontiki_stalls::{SECONDS_MAX, STAGES, Summary};
 use serde_json::{Value, json};
 

@@ -5,7 +5,6 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use kontiki_client::permission;
 use kontiki_client::{Client, NEVER, now};
 use kontiki_datadir::directory::rename_durably;
 use kontiki_datadir::private;
@@ -13,6 +12,7 @@ use kontiki_engine::base::Instant;
 use kontiki_etcd::api::maintenance::{SnapshotRequest, SnapshotResponse};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::pb::kontiki::ShardsRequest;
+use kontiki_host::permission;
 
 use super::snapshot_file;
 use crate::backup::restore;

@@ -11,14 +11,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kontiki_client::Client;
-use kontiki_client::clock::{Clock, pause};
 use kontiki_client::metrics::Metrics;
-use kontiki_client::permission;
 use kontiki_client::shell::quote_path;
-use kontiki_client::tls::TlsError;
-use kontiki_client::tls::access::ClientAccess;
 use kontiki_datadir::private;
 use kontiki_datadir::self_signed;
+use kontiki_host::clock::{Clock, pause};
+use kontiki_host::permission;
+use kontiki_host::tls::TlsError;
+use kontiki_host::tls::access::ClientAccess;
 use kontiki_node::config::{ConfigError, Invocation, Url};
 use kontiki_runtime::io::net::{self, ListenError, Sharing};
 use kontiki_runtime::io::placement::{self, CoreRequest, PlacementError};

@@ -11,8 +11,8 @@ use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-use kontiki_client::clock::{Clock, pause};
 use kontiki_engine::base::Instant;
+use kontiki_host::clock::{Clock, pause};
 use rustix::process::{Pid, Signal, kill_process};
 use signal_hook::consts::signal::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use signal_hook::iterator::Signals;

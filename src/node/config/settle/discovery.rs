@@ -1,8 +1,8 @@
 //! The flags that find the first members without `--initial-cluster`.
 
-use kontiki_client::tls::ClientFiles;
-use kontiki_client::tls::access::{ClientAccess, Login};
 use kontiki_engine::base::limits::{CLIENT_CALL_TIME_MAX, CLIENT_CONNECT_TIME_MAX};
+use kontiki_host::tls::ClientFiles;
+use kontiki_host::tls::access::{ClientAccess, Login};
 
 use super::{Checker, list};
 use crate::config::{ConfigError, Discovery, Url};

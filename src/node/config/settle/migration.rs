@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use kontiki_client::tls::ClientFiles;
+use kontiki_host::tls::ClientFiles;
 
 use super::{Checker, list};
 use crate::config::{ConfigError, MigrationSettings, Url, Urls};

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use kontiki_client::tls::TlsVersion;
+use kontiki_host::tls::TlsVersion;
 use kontiki_runtime::tls::SelfSigned;
 
 use super::{Checker, list};

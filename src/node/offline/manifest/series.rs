@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 use jiff::civil::DateTime;
-use kontiki_client::clock;
 use kontiki_datadir::directory::{rename_durably, replace_file};
 use kontiki_engine::base::ClusterId;
+use kontiki_host::clock;
 use serde::{Deserialize, Serialize};
 
 use super::{HISTORY_FILE, Manifest};

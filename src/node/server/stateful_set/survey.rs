@@ -4,9 +4,9 @@ use std::io;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use kontiki_client::dial::dns::is_unknown_name;
 use kontiki_engine::base::ClusterId;
 use kontiki_engine::base::limits::PEER_PROBE_TIMEOUT;
+use kontiki_host::dial::dns::is_unknown_name;
 use kontiki_replica::transport::join::{ClusterView, JoinError, probe};
 use kontiki_runtime::io::dns::{find_absolute, search_domains};
 use kontiki_runtime::io::executor::timeout;
@@ -129,7 +129,7 @@ fn classify(set: &StatefulSet, ordinal: usize, response: &Result<ClusterView, Jo
 
 #[cfg(test)]
 mod tests {
-    use kontiki_client::dial::dns::unknown_name;
+    use kontiki_host::dial::dns::unknown_name;
 
     use super::*;
 

@@ -5,12 +5,12 @@
 //! from here on every start completes the rest
 //! ```
 
-use kontiki_client::clock;
 use kontiki_datadir::directory::{self, DataDirectory, DirectoryError, exists, explain};
 use kontiki_datadir::identity::{self, Identity};
 use kontiki_datadir::marks::Mark;
 use kontiki_engine::base::MemberId;
 use kontiki_engine::base::limits::SHARDS_MAX;
+use kontiki_host::clock;
 
 use super::plan::{History, Own};
 

@@ -2,7 +2,6 @@
 
 use std::path::{Path, PathBuf};
 
-use kontiki_client::clock::Clock;
 use kontiki_datadir::directory::files_in;
 use kontiki_datadir::identity;
 use kontiki_datadir::log::{LogDone, LogJob, LogWriter, WriteMode};
@@ -21,6 +20,7 @@ use kontiki_engine::wal::{
     Appender, CommitStep, Geometry, LogIdentity, Outcome, PreparedSegment, Recovery, Replayed,
     SegmentFile, SegmentSequence,
 };
+use kontiki_host::clock::Clock;
 use kontiki_replica::driver::active::LogBytes;
 use kontiki_replica::driver::recovery::{self, GroupRecord, ShardPaths, Turns};
 use kontiki_runtime::io::stats::CoreStats;

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use kontiki_client::mounts;
+use kontiki_host::mounts;
 
 use super::system;
 

@@ -4,9 +4,9 @@
 
 use std::io;
 
-use kontiki_client::tls::ClientFiles;
 use kontiki_harness::cluster::Members;
 use kontiki_harness::server::free_port;
+use kontiki_host::tls::ClientFiles;
 
 use crate::wire::Access;
 

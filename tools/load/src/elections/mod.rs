@@ -292,7 +292,7 @@ fn burn(load: &Background) -> Duration {
         // Far less than a millisecond.
         (0..100_000_u64).for_each(|turn| _ = black_box(turn));
     }
-    kontiki_client::clock::thread_cpu_time()
+    kontiki_host::clock::thread_cpu_time()
 }
 
 #[cfg(test)]

@@ -4,8 +4,8 @@ use std::io;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use kontiki_client::tls::for_host;
 use kontiki_harness::client::{CallError, Client, framed};
+use kontiki_host::tls::for_host;
 use prost::Message;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;

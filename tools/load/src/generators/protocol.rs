@@ -10,8 +10,8 @@ use std::os::fd::AsRawFd as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kontiki_client::tls::ClientFiles;
-use kontiki_client::tls::access::Login;
+use kontiki_host::tls::ClientFiles;
+use kontiki_host::tls::access::Login;
 use rustix::fs::{MemfdFlags, memfd_create};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

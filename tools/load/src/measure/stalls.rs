@@ -34,7 +34,7 @@ impl Schedstat {
 
     pub(crate) fn read(&self) -> Account {
         Account {
-            ran_ns: kontiki_client::clock::thread_cpu_time().as_nanos() as u64,
+            ran_ns: kontiki_host::clock::thread_cpu_time().as_nanos() as u64,
             waited_ns: read_cpu_wait(|bytes| self.0.as_ref()?.read_at(bytes, 0).ok()).unwrap_or(0),
         }
     }

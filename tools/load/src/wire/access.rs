@@ -7,9 +7,9 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kontiki_client::tls::access::{ClientAccess, Login};
-use kontiki_client::tls::{ClientFiles, TlsError};
 use kontiki_client::{Client, ClientError, NEVER, Settings, addresses};
+use kontiki_host::tls::access::{ClientAccess, Login};
+use kontiki_host::tls::{ClientFiles, TlsError};
 use prost::Message;
 use rustls::ClientConfig;
 

@@ -6,7 +6,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_client::tls::{explain, for_host};
+use kontiki_host::tls::{explain, for_host};
 use rustix::net::sockopt::set_socket_linger;
 use rustix::net::{AddressFamily, SocketFlags, SocketType};
 use rustls::{ClientConfig, ClientConnection};
@@ -203,7 +203,7 @@ impl Tls {
 mod tests {
     use std::sync::mpsc;
 
-    use kontiki_client::tls::ClientFiles;
+    use kontiki_host::tls::ClientFiles;
     use rustix::event::{PollFd, PollFlags, poll};
     use rustls::crypto::aws_lc_rs;
     use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};

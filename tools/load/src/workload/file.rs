@@ -78,7 +78,7 @@ pub(crate) fn read(
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(at_path(&"a workload file has at most 1 MiB"));
     }
-    let text = kontiki_client::text::decode(&bytes).map_err(|error| at_path(&error))?;
+    let text = kontiki_host::text::decode(&bytes).map_err(|error| at_path(&error))?;
     let mut loads = parse(&text).map_err(|why| at_path(&why))?;
     for (index, load) in loads.iter_mut().enumerate() {
         load.keys.prefix = format!("{prefix}{index:02}/");

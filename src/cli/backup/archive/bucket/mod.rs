@@ -14,9 +14,9 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use kontiki_client::text::decode;
-use kontiki_client::tls::{ClientFiles, TlsError};
 use kontiki_client::{NEVER, Retry, TICK, now};
+use kontiki_host::text::decode;
+use kontiki_host::tls::{ClientFiles, TlsError};
 use md5::{Digest, Md5};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;

@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_client::dial::hosts;
-use kontiki_client::tls::{explain, for_host};
+use kontiki_host::dial::hosts;
+use kontiki_host::tls::{explain, for_host};
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use ureq::config::Config;
 use ureq::http::Uri;

@@ -5,12 +5,12 @@ use std::rc::Rc;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use kontiki_client::clock::Clock;
 use kontiki_engine::base::CoreId;
 use kontiki_engine::keyspace::request::RangeResponse;
 use kontiki_engine::shard::event::{
     LeaseResponse, LocalRequest, ReadRequest, Refusal, Request, Response, Status,
 };
+use kontiki_host::clock::Clock;
 use kontiki_replica::driver::router::{Doorbell, Outbound, Router};
 use kontiki_runtime::io::client_stream::ClientStream;
 use kontiki_runtime::io::core_clock::CoreClock;

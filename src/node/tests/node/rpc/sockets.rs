@@ -5,11 +5,11 @@ use std::rc::Rc;
 use std::sync::mpsc;
 
 use bytes::Bytes;
-use kontiki_client::clock::Clock;
 use kontiki_engine::base::CoreId;
 use kontiki_engine::keyspace::request::{KeyValue, PutResponse, RangeResponse};
 use kontiki_engine::shard::event::{Answer, Header, ReadRequest, Request, Response};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
+use kontiki_host::clock::Clock;
 use kontiki_replica::driver::router::{Doorbell, Outbound, Router};
 use kontiki_runtime::io::client_stream::ClientStream;
 use kontiki_runtime::io::core_clock::CoreClock;

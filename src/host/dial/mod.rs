@@ -16,7 +16,7 @@ use rustix::io::Errno;
 use socket2::{Domain, Socket, Type};
 
 /// Time after which the next address is tried beside the earlier ones. RFC 8305 recommends it, and gRPC uses it.
-pub(crate) const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+pub const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// Returns a non-blocking connection to the address that accepts first. A silent address, as with broken IPv6, delays the
 /// next by at most 250 ms.
