@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use kontiki_engine::base::Instant;
-use kontiki_engine::base::limits::CLIENT_HEADERS_BYTES_MAX;
+use kontiki_engine::base::limits::KIB;
 use kontiki_engine::base::url::Url;
 use kontiki_etcd::api::convert::frame;
 use kontiki_etcd::api::framing::Assembler;
@@ -24,6 +24,8 @@ use crate::{ClientError, ResponseFields, now};
 
 /// Bytes that a member may send ahead of the caller.
 const WINDOW_BYTES: u32 = 4 << 20;
+/// Size limit of the headers or trailers of one response, as HTTP/2 counts it.
+const CLIENT_HEADERS_BYTES_MAX: u32 = 16 * KIB as u32;
 
 #[derive(Clone)]
 pub struct ChannelSettings {

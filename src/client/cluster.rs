@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kontiki_engine::base::Instant;
-use kontiki_engine::base::limits::CLIENT_ANSWER_BYTES_MAX;
+use kontiki_engine::base::limits::KIB;
 use kontiki_engine::base::url::Url;
 use kontiki_engine::keyspace::auth::AuthError;
 use kontiki_etcd::api::pb::Message;
@@ -31,6 +31,8 @@ type Outcome<T = ()> = Result<T, CallError>;
 
 /// Calls of [`Client::call_each`] in flight. With a round trip of 20 ms, that allows 6,400 calls a second.
 const CALLS_IN_FLIGHT_MAX: usize = 128;
+/// Size limit of a response to a client without retries.
+const CLIENT_ANSWER_BYTES_MAX: usize = 64 * KIB as usize;
 
 /// Credentials for a cluster that has rejected the password of [`ClientAccess::login`].
 #[derive(Clone)]

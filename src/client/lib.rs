@@ -27,7 +27,6 @@ mod retry;
 
 use std::io;
 
-use kontiki_engine::base::limits::CLIENT_REASON_CHARS_MAX;
 pub use kontiki_engine::base::url::Url;
 use kontiki_engine::raft::ReadMode;
 use kontiki_etcd::api::admin;
@@ -45,6 +44,9 @@ pub use self::retry::{NEVER, Retry, TICK, now, wait};
 pub use kontiki_host::clock::pause;
 use kontiki_host::permission;
 use kontiki_host::tls::TlsError;
+
+/// Longest reason of a refusal that is printed, in characters.
+const CLIENT_REASON_CHARS_MAX: usize = 512;
 
 /// Returns a member's current mode of linearizable reads.
 pub fn read_mode(client: &mut Client) -> Result<ReadMode, ClientError> {

@@ -11,7 +11,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use kontiki_engine::base::limits::{CUT_RECORDS_MAX, PAGE_SIZE_BYTES};
+use kontiki_engine::base::limits::PAGE_SIZE_BYTES;
 use kontiki_engine::wal::{Cut, Geometry, SegmentSequence, UnreadablePages};
 use kontiki_host::clock::wall;
 
@@ -23,6 +23,8 @@ use super::survey::segment_files;
 const RECORDS: &str = "cuts";
 /// Size of one write of zeros.
 const ZEROS_BYTES: usize = 256 * PAGE_SIZE_BYTES as usize;
+/// Lines about cuts that are kept beside a log.
+const CUT_RECORDS_MAX: usize = 100;
 
 /// Cuts the log in `directory`, durably. Returns the number of bytes removed.
 ///

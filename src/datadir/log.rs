@@ -7,7 +7,6 @@
 use std::cell::{Cell, RefCell};
 use std::task::{Context, Poll};
 
-use kontiki_engine::base::limits::LOG_JOBS_MAX;
 use kontiki_engine::wal::CommitNote;
 use rustix::process::setpriority_process;
 
@@ -20,6 +19,8 @@ use kontiki_runtime::io::mailbox::{Receiver, SendError, Sender, mailbox};
 
 /// Priority of the log's thread. When all CPUs are busy, a sync would otherwise wait for milliseconds behind requests.
 const NICE: i32 = -10;
+/// Jobs given to a log's writer that have not completed: a commit, a segment change and its headers.
+const LOG_JOBS_MAX: usize = 8;
 
 /// Bytes of a commit, which need not lie in one buffer.
 pub trait Parts {

@@ -12,9 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kontiki_engine::base::Instant;
-use kontiki_engine::base::limits::{
-    RECYCLED_FREE_PAUSE, RECYCLED_KEPT, RECYCLED_ROOM_BYTES_MIN, SEGMENTS_RECYCLED_MIN,
-};
+use kontiki_engine::base::limits::LOG_BYTES_MAX;
 use rustix::fs::statvfs;
 
 use super::directory::{files_in, is_out_of_space, may_exist};
@@ -25,6 +23,14 @@ const EXTENSION: &str = "free";
 
 /// Time for which a file in memory is kept: enough for the request of a spare that has waited for it.
 const KEPT_IN_MEMORY: Duration = Duration::from_millis(500);
+/// Recycled segments that are always kept for reuse.
+const SEGMENTS_RECYCLED_MIN: usize = 2;
+/// Time after which a recycled segment without use is removed.
+const RECYCLED_KEPT: Duration = Duration::from_mins(2);
+/// Free space of the disk below which recycled segments are removed at once.
+const RECYCLED_ROOM_BYTES_MIN: u64 = 2 * LOG_BYTES_MAX;
+/// Pause between two steps that free the space of a segment. Some devices accept discards faster than they do them, and then stall.
+const RECYCLED_FREE_PAUSE: Duration = Duration::from_millis(10);
 
 /// File for reuse.
 pub(super) struct Kept {

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crossbeam::channel::{Receiver, RecvTimeoutError};
-use kontiki_engine::base::limits::{DISK_REQUESTS_MAX, PAGE_SIZE_BYTES};
+use kontiki_engine::base::limits::PAGE_SIZE_BYTES;
 use kontiki_engine::frame::PageBuffer;
 use kontiki_host::clock::Clock;
 use kontiki_runtime::io::background::{NotTaken, RequestThread};
@@ -41,6 +41,8 @@ const ROOM_INTERVAL: Duration = Duration::from_secs(10);
 const INTERNAL_BLOCKS_MAX: u64 = 4_096;
 /// File name of a segment that is being filled.
 pub(super) const UNFINISHED: &str = "unfinished.tmp";
+/// Requests to one log's disk thread that have not been worked on: one spare and what is being recycled.
+const DISK_REQUESTS_MAX: usize = 1_024;
 
 /// Segment that is ready for commits: of full length, and written in full.
 #[derive(Debug)]

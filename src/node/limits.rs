@@ -1,4 +1,4 @@
-//! Limits of the member's ports.
+//! Limits of the member's ports and mailboxes.
 
 use std::time::Duration;
 
@@ -14,3 +14,7 @@ pub(crate) const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(20);
 pub(crate) const HANDSHAKE_CROWDED_TIME_MAX: Duration = Duration::from_secs(5);
 /// Pause between two checks of the places by a handshake that has exceeded that time.
 pub(crate) const HANDSHAKE_CHECK_PAUSE: Duration = Duration::from_secs(1);
+/// Batches in one mailbox between two cores.
+pub(crate) const MAILBOX_BATCHES_MAX: usize = 1_024;
+/// Timeout for each step of a join question that is optional or repeated: connection, TLS and response.
+pub(crate) const PEER_PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);

@@ -14,7 +14,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use kontiki_engine::base::limits::{LOG_LINES_QUEUED_MAX, LOG_VALUE_BYTES_MAX};
 use kontiki_runtime::io::fatal::FATAL_TARGET;
 use signal_hook::consts::{SIGHUP, SIGUSR1, SIGUSR2};
 use signal_hook::iterator::Signals;
@@ -34,6 +33,10 @@ use file::LogFile;
 const FINISH_TIME_MAX: Duration = Duration::from_millis(1_500);
 /// Permissions of a new file, before the umask.
 const FILE_MODE: u32 = 0o666;
+/// Log lines that wait for the thread that writes them; further ones are dropped and counted.
+const LOG_LINES_QUEUED_MAX: usize = 8_192;
+/// Bytes of one value in a log line; what is longer is cut. A line has at most 32 values.
+const LOG_VALUE_BYTES_MAX: usize = 4 * 1_024;
 
 /// Set between SIGUSR1 and SIGUSR2.
 static IS_DEBUG: AtomicBool = AtomicBool::new(false);

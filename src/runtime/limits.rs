@@ -16,3 +16,7 @@ pub(crate) const BATCH_READABLE_MAX: usize = 16_384;
 pub const EDGE_OVERLOAD_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Part of the memory budget that clients get beside it.
 pub(crate) const EDGE_HELD_BUDGET_DIVISOR: u64 = 4;
+/// A core without progress for this long is counted as frozen.
+pub(crate) const CORE_FROZEN: Duration = Duration::from_millis(330);
+/// Jobs that wait for one pool of background threads.
+pub const POOL_JOBS_MAX: usize = 4_096;

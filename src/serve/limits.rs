@@ -215,3 +215,5 @@ pub const WATCH_PINNED_MAX: Duration = Duration::from_mins(1);
 pub const V2_WAIT_PAUSE: Duration = Duration::from_millis(100);
 /// Basic credentials for which a core remembers the check of the password.
 pub const V2_LOGINS_MAX: usize = 1_024;
+/// Least memory in which a snapshot or a hash sorts versions, whatever the budget.
+pub const BACKUP_SORT_BYTES_MIN: u64 = 6 * MIB;

@@ -8,12 +8,14 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
-use kontiki_engine::base::limits::SIM_TRACE_LINES_KEPT;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::clock::Moment;
 use super::disk::{Damage, Loss, Tear};
 use super::network::Path;
+
+/// Lines of a trace that are kept when not all are asked for.
+const SIM_TRACE_LINES_KEPT: usize = 200;
 
 /// One event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -1,4 +1,4 @@
-//! Limits of the engine and of the files and peers of a member, tied together at compile time.
+//! Limits of the engine, tied together at compile time, and those that the simulator or several crates share.
 
 mod clients;
 mod differences;
@@ -32,9 +32,6 @@ pub const TXN_OPERATIONS_DEFAULT: u64 = 128;
 /// Transactions inside each other, the outermost one included. Whatever visits them may recurse. Each one around another
 /// counts as an operation too, so only a higher `--max-txn-ops` lets clients come here.
 pub const TXN_NESTING_MAX: usize = 256;
-/// Compares and operations of a transaction, with all nested ones. A higher `--max-txn-ops` raises it to three times that
-/// flag. They are decoded, checked and encoded without slices.
-pub const TXN_TOTAL_OPERATIONS_MAX: usize = 16_384;
 /// Default of `--max-write-keys`: keys that one write may read, and keys of one lease. Other writes wait about 50 ms for so
 /// many.
 pub const WRITE_KEYS_DEFAULT: usize = 100_000;
@@ -78,8 +75,6 @@ pub const SLICE_RECLAIM_STEPS: usize = SLICE_STEPS_MAX / 8;
 
 /// Interval of a shard's ticks, in milliseconds.
 pub const TICK_MILLIS: u64 = 100;
-/// Age at which a shard with little work measures the memory of the process again. That costs more than an idle tick.
-pub const MEMORY_MEASURE_IDLE: Duration = Duration::from_secs(1);
 /// Idle time after which the next tick seals the last commit of a log. A seal costs a sync, so writes at everyday rates
 /// must follow each other within this time.
 pub const SEAL_IDLE: Duration = Duration::from_millis(50);
@@ -94,9 +89,6 @@ pub const LOG_READ_BYTES: u64 = MIB;
 /// Requests that a member has sent to one leader, and answers of it that wait here. Above it requests wait here.
 pub const SHARD_FORWARDED_REQUESTS_MAX: usize = 16_384;
 
-/// Batches in one mailbox between two cores.
-pub const MAILBOX_BATCHES_MAX: usize = 1_024;
-
 /// One kibibyte.
 pub const KIB: u64 = 1_024;
 /// One mebibyte.
@@ -109,33 +101,6 @@ const _: () = assert!(TXN_OPERATIONS_DEFAULT + 1 < TXN_NESTING_MAX as u64);
 const _: () = assert!(SLICE_READS_STEPS + SLICE_RECLAIM_STEPS < SLICE_STEPS_MAX);
 const _: () = assert!(COMMIT_SIZE_SOFT_BYTES.is_multiple_of(PAGE_SIZE_BYTES));
 const _: () = assert!(SEGMENT_SIZE_BYTES.is_multiple_of(PAGE_SIZE_BYTES));
-
-// The runtime: cores, sockets, files.
-
-/// Connections the kernel holds for one listening socket until its core accepts them.
-pub const LISTEN_BACKLOG: i32 = 1_024;
-/// Connections taken from one listening socket before other tasks of the core run.
-pub const ACCEPTS_PER_TURN_MAX: usize = 64;
-/// The longest turn of a core's loop that is not counted as a stall.
-pub const TURN_MAX: Duration = Duration::from_millis(1);
-/// Time for which a core runs ready tasks before it polls for I/O again.
-pub const SLICE_TIME_MAX: Duration = Duration::from_micros(500);
-/// A core without progress for this long is counted as frozen.
-pub const CORE_FROZEN: Duration = Duration::from_millis(330);
-/// A core without progress for this long ends the process, because it holds leadership and connections.
-pub const CORE_STUCK: Duration = Duration::from_secs(30);
-/// Requests to one log's disk thread that have not been worked on: one spare and what is being recycled.
-pub const DISK_REQUESTS_MAX: usize = 1_024;
-/// Recycled segments that are always kept for reuse.
-pub const SEGMENTS_RECYCLED_MIN: usize = 2;
-/// Time after which a recycled segment without use is removed.
-pub const RECYCLED_KEPT: Duration = Duration::from_mins(2);
-/// Free space of the disk below which recycled segments are removed at once.
-pub const RECYCLED_ROOM_BYTES_MIN: u64 = 2 * LOG_BYTES_MAX;
-/// Pause between two steps that free the space of a segment. Some devices accept discards faster than they do them, and then stall.
-pub const RECYCLED_FREE_PAUSE: Duration = Duration::from_millis(10);
-/// Jobs given to a log's writer that have not completed: a commit, a segment change and its headers.
-pub const LOG_JOBS_MAX: usize = 8;
 
 // The log.
 
@@ -158,39 +123,14 @@ pub const ANSWER_VALUE_SHARED_BYTES_MIN: usize = 1_024;
 /// is compared later.
 pub const KEYSPACE_DIGESTS_KEPT_MAX: usize = 4_096;
 
-// Configuration and logs.
+// The process of a member.
 
 /// The largest configuration file that is read.
 pub const CONFIG_FILE_SIZE_BYTES_MAX: u64 = MIB;
-/// Log lines that wait for the thread that writes them; further ones are dropped and counted.
-pub const LOG_LINES_QUEUED_MAX: usize = 8_192;
-/// Bytes of one value in a log line; what is longer is cut. A line has at most 32 values.
-pub const LOG_VALUE_BYTES_MAX: usize = 4 * 1_024;
 
-// Recovery.
-
-/// Pieces of a log that travel together from the walking thread to the core.
-pub const RECOVERY_BATCH_PIECES_MAX: usize = 1_024;
-/// Rebuilt bytes of entries at which such a batch ends.
-pub const RECOVERY_BATCH_BYTES: u64 = 256 * KIB;
-/// Rebuilt bytes of unapplied entries above which the walking thread waits.
-pub const RECOVERY_UNAPPLIED_BYTES_MAX: u64 = 2 * MIB;
-/// Batches that wait for the core.
-pub const RECOVERY_BATCHES_MAX: usize = 16;
-
-// The shard's core.
-
-/// Messages from the disk thread that the core has not looked at.
-pub const DISK_RESPONSES_MAX: usize = 64;
 /// Longest time that a stopping member waits for calls in flight, in seconds.
 pub const CONNECTION_DRAIN_SECONDS_MAX: u64 = 5;
 
-// The scrub of the log.
-
-/// Between two passes over the sealed segments.
-pub const SCRUB_INTERVAL: Duration = Duration::from_hours(24);
-/// Between two segments of one pass, so that it takes a small share of the disk.
-pub const SCRUB_SEGMENT_PAUSE: Duration = Duration::from_secs(2);
 /// Descriptors that client connections leave to the log, the rings, the sockets and the log lines.
 pub const DESCRIPTORS_RESERVED: u64 = 128;
 
@@ -242,9 +182,6 @@ pub const CHECKPOINT_RESERVE_HEADROOM_BYTES: u64 = 8 * MIB;
 pub const CHECKPOINT_RETRY_SECONDS: u64 = 10;
 /// Blocks of a checkpoint that wait for the disk.
 pub const CHECKPOINT_BLOCKS_WAITING_MAX: usize = 16;
-/// Messages from the thread that writes checkpoints: one for each block, one for the whole, one for a read, one for the
-/// reserve.
-pub const CHECKPOINT_RESPONSES_MAX: usize = CHECKPOINT_BLOCKS_WAITING_MAX + 4;
 /// Largest value in a checkpoint. Only etcd's data brings values that exceed an entry: no write here can make them.
 pub const IMPORTED_VALUE_BYTES_MAX: u64 = 64 * MIB;
 /// Largest key with its value, in a checkpoint or a snapshot, and room for the fields around them.
@@ -281,20 +218,10 @@ pub const SNAPSHOT_WRITE_WAIT_MAX: Duration = Duration::from_secs(1);
 pub const SNAPSHOT_AHEAD_WAIT_MAX: Duration = Duration::from_secs(3);
 /// Snapshots and hashes that a member computes at a time.
 pub const BACKUPS_MAX: usize = 4;
-/// Least memory in which a snapshot or a hash sorts versions, whatever the budget.
-pub const BACKUP_SORT_BYTES_MIN: u64 = 6 * MIB;
 /// Longest wait for work that grows with the data: a checkpoint, a rebuild before a snapshot, a physical compaction.
 pub const WHOLE_STATE_TIME_MAX: Duration = Duration::from_hours(1);
 /// Open snapshots of a shard, and requests that wait for a snapshot or a checkpoint.
 pub const SHARD_BACKUPS_MAX: usize = 64;
-/// Deletions of one revision that a snapshot may lack.
-pub const RESTORED_DELETIONS_MAX: u32 = 1 << 20;
-/// Longest leaf of an etcd database: etcd puts up to four values into a leaf, however large they are.
-pub const BBOLT_LEAF_BYTES_MAX: u64 = 4 * VERSION_BYTES_MAX;
-/// Longest branch of an etcd database.
-pub const BBOLT_BRANCH_BYTES_MAX: u64 = MIB;
-/// Pages between the root of an etcd database and a leaf.
-pub const BBOLT_DEPTH_MAX: usize = 32;
 
 // Checkpoints on their way to a follower.
 
@@ -311,17 +238,11 @@ const _: () = assert!(TRANSFER_READ_BLOCKS <= TRANSFER_WINDOW_BLOCKS);
 
 // The simulator.
 
-/// Lines of a trace that are kept when not all are asked for.
-pub const SIM_TRACE_LINES_KEPT: usize = 200;
 /// Members of one run, those that were removed and those that never joined included.
 pub const SIM_MEMBERS_MAX: usize = 60;
 
 // Members of a group.
 
-/// Events from other members that one turn of a shard handles.
-pub const PEER_EVENTS_PER_TURN_MAX: usize = 256;
-/// Longest time that a starting member of a group waits for a leader before it serves without one, in seconds.
-pub const LEADER_WAIT_SECONDS_MAX: u64 = 5;
 /// Longest time that a stopping member waits for another leader, in seconds.
 pub const HAND_OVER_SECONDS_MAX: u64 = 5;
 /// Longest time that a stopping member of a group waits for responses that depend on other members, in seconds.
@@ -329,10 +250,6 @@ pub const STOP_SECONDS_MAX: u64 = 2;
 
 // Damaged logs.
 
-/// Lines about cuts that are kept beside a log.
-pub const CUT_RECORDS_MAX: usize = 100;
-/// Records of a shard's held state that wait for their thread.
-pub const RECORDER_REQUESTS_MAX: usize = 4;
 /// Cuts of one start: the damage, and what it leaves to be cut.
 pub const RECOVERY_CUTS_MAX: usize = 4;
 
@@ -349,67 +266,20 @@ pub const PEER_CLIENT_QUEUED_BYTES_MAX: usize = 32 * MIB as usize;
 /// Bytes of lease renewals and their responses that wait for the prompt path; further ones take the ordered path. Also
 /// the unsent bytes that the kernel holds for that path.
 pub const PEER_PROMPT_QUEUED_BYTES_MAX: usize = 32 * KIB as usize;
-/// TCP segment size of the prompt path. Such segments pass a link that drops large packets.
-pub const PEER_PROMPT_SEGMENT_BYTES: u32 = 536;
 /// Bytes of checkpoints that wait for the connection to one peer.
 pub const PEER_BULK_QUEUED_BYTES_MAX: usize = 4 * MIB as usize;
 /// Messages of one of these kinds that wait, whatever their size.
 pub const PEER_QUEUED_MESSAGES_MAX: usize = 2 * SHARD_FORWARDED_REQUESTS_MAX;
 /// Encoded bytes that one connection holds for the kernel. Soft by one frame.
 pub const PEER_UNSENT_BYTES_MAX: usize = 512 * KIB as usize;
-/// Bytes that the end of a turn hands to the kernel for one connection; the rest goes beside the shard.
-pub const PEER_FLUSH_BYTES_MAX: usize = MIB as usize;
 /// Largest batch of records that is copied for the kernel. A larger one is gathered from its own memory.
 pub const PEER_COPIED_BYTES_MAX: usize = 4 * KIB as usize;
-/// Bytes received over one connection that the shard has not looked at. Soft by one buffer or frame.
-pub const PEER_RECEIVED_BYTES_MAX: usize = 8 * MIB as usize;
-/// Receive buffer of a connection; larger for a longer frame.
-pub const PEER_RECEIVE_BUFFER_BYTES: usize = 64 * KIB as usize;
 /// One frame from a directory that is not known to be the member's: an append of one entry, or a forwarded request, of
 /// the usual largest size fits. One connection at a time may have a longer one under way, if its directory says that
 /// the group has agreed on it.
 pub const PEER_UNKNOWN_FRAME_BYTES_MAX: usize = 2 * MIB as usize;
-/// A frame that has begun goes on by [`PEER_FRAME_GROWTH_BYTES_MIN`], or ends, in this time.
-pub const PEER_FRAME_TIMEOUT: Duration = Duration::from_secs(10);
-/// Least progress of a frame in that time: slower than any link over which members could follow each other.
-pub const PEER_FRAME_GROWTH_BYTES_MIN: usize = 64 * KIB as usize;
-/// Connections to the peer port without a greeting yet.
-pub const PEER_HANDSHAKES_MAX: usize = 64;
-/// Members that are heard without being known as peers.
-pub const PEER_UNKNOWN_MAX: usize = 16;
-/// Longest answer to a member that joins: 64 members with hundreds of URLs each.
-pub const PEER_JOIN_BYTES_MAX: usize = MIB as usize;
-/// Longest time that a joining member waits until the cluster lists it.
-pub const JOIN_TIME_MAX: Duration = Duration::from_secs(60);
 /// Pause between two rounds of its questions.
 pub const JOIN_PAUSE: Duration = Duration::from_millis(250);
-/// Refused connections that are remembered, so that each is logged once.
-pub const PEER_COMPLAINTS_MAX: usize = 64;
-/// Timeout for a TCP connection to a peer. Faster attempts run beside a slow one.
-pub const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout for TLS, and for the greeting after it.
-pub const PEER_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Duration from which a handshake is slow. The dialing side then begins another one, and a crowded listener closes it.
-pub const PEER_HANDSHAKE_SLOW: Duration = Duration::from_secs(1);
-/// Timeout for each step of a join question that is optional or repeated: connection, TLS and response.
-pub const PEER_PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// Time between two checks of a connection. Each check sends a ping.
-pub const PEER_PING_INTERVAL: Duration = Duration::from_secs(1);
-/// Silence that ends a connection. It outlasts a gap of 5 seconds, which is etcd's timeout, with two ping intervals
-/// before it and a retransmission after it.
-pub const PEER_SILENCE_MAX: Duration = Duration::from_secs(8);
-/// Checks without received bytes after which a connection is stalled, and a fresh one is opened beside it.
-pub const PEER_STALL_CHECKS: u32 = 2;
-/// Consecutive retransmissions after which a connection is stalled, if the next one is later than a fresh attempt.
-pub const PEER_STALL_RETRANSMISSIONS: u8 = 2;
-/// Replaced connections of one path that may still deliver their messages.
-pub const PEER_DRAINING_MAX: usize = 8;
-/// Between a lost connection and the first attempt for another one, at most.
-pub const PEER_RECONNECT_MIN: Duration = Duration::from_millis(2);
-/// Between two attempts, at most.
-pub const PEER_RECONNECT_MAX: Duration = Duration::from_millis(250);
-/// A connection that held for less counts as a failed attempt.
-pub const PEER_SETTLED: Duration = Duration::from_secs(1);
 
 const _: () = assert!(PEER_COPIED_BYTES_MAX < PEER_UNSENT_BYTES_MAX);
 const _: () = assert!(PEER_FRAME_BYTES_MAX < PEER_QUEUED_BYTES_MAX);
@@ -463,12 +333,6 @@ const _: () = assert!(PEER_FRAME_BYTES_MAX as u64 <= SHARD_FORWARDED_ANSWERS_BYT
 pub const CLIENT_CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
 /// From the first attempt to connect to its answer, without looking up its name: longer than a member waits for its group, with usual settings.
 pub const CLIENT_CALL_TIME_MAX: Duration = Duration::from_secs(15);
-/// One answer.
-pub const CLIENT_ANSWER_BYTES_MAX: usize = 64 * KIB as usize;
-/// The headers or trailers of one answer, by HTTP/2's way to count.
-pub const CLIENT_HEADERS_BYTES_MAX: u32 = 16 * KIB as u32;
-/// Longest reason of a refusal that is printed, in characters.
-pub const CLIENT_REASON_CHARS_MAX: usize = 512;
 
 // Reclaim of what compaction gave up.
 
@@ -526,8 +390,6 @@ pub const LEASE_GAP_MAX: Duration = Duration::from_secs(1);
 pub const LEASE_SLOT_MS: u64 = 100;
 /// Between two attempts to end a lease.
 pub const LEASE_RETRY_MS: u64 = 5_000;
-/// Time between two checkpoints of a lease with the gate `LeaseCheckpoint`, as in etcd. Shorter leases get none.
-pub const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_mins(5);
 /// Leases that wait for their entry, because their time is over or a checkpoint is due. Others wait in the table.
 pub const LEASES_DUE_MAX: usize = 1_024;
 /// Leases that ended before their time and still have a timer, beside twice as many as there are leases.
@@ -559,12 +421,6 @@ pub const AUTH_HASH_BYTES_MAX: usize = 128;
 pub const AUTH_TOKENS_MAX: usize = 262_144;
 /// Simple tokens that are checked for their age at each tick.
 pub const AUTH_TOKENS_PER_TICK: usize = 128;
-/// Signed tokens for which a core remembers the check of the signature.
-pub const AUTH_SIGNED_TOKENS_MAX: usize = 16_384;
-/// Jobs that wait for one pool of background threads.
-pub const POOL_JOBS_MAX: usize = 4_096;
-/// Threads of one pool.
-pub const POOL_THREADS_MAX: usize = 8;
 
 const _: () = assert!(4 * AUTH_BYTES_MAX <= CHECKPOINT_ROWS_BYTES_MAX);
 
@@ -585,5 +441,3 @@ pub const SLICE_ARRIVAL_STEPS: usize = 32;
 pub const SALVAGE_REVISION_BUMP: i64 = 1_000_000_000;
 /// Time to live of a lease that is known only from its keys, in seconds.
 pub const SALVAGE_LEASE_SECONDS: i64 = 60;
-/// Lost parts of a log that a report lists.
-pub const SALVAGE_GAPS_SHOWN_MAX: usize = 20;

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kontiki_engine::base::MemberId;
-use kontiki_engine::base::limits::TXN_TOTAL_OPERATIONS_MAX;
 use prost::encoding::encoded_len_varint;
 use prost::{DecodeError, Message};
 
@@ -17,6 +16,10 @@ use super::pb::etcdserverpb::{
     TxnRequest, range_request, request_op,
 };
 use super::status::{self, Status};
+
+/// Compares and operations of a transaction, with all nested ones. A higher `--max-txn-ops` raises it to three times that
+/// flag. They are decoded, checked and encoded without slices.
+const TXN_TOTAL_OPERATIONS_MAX: usize = 16_384;
 
 /// Limits that the operator sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,7 +5,6 @@ mod converter;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use kontiki_engine::base::limits::GATEWAY_VALUES_MAX;
 use prost_reflect::{DescriptorPool, DeserializeOptions, DynamicMessage, Kind, MethodDescriptor};
 use serde_json::{Deserializer, Number, Value};
 
@@ -13,6 +12,9 @@ pub use self::converter::{Converter, response};
 use super::convert;
 use super::method::{Method, Shape};
 use super::status::{self, Code, Status};
+
+/// Objects, fields and elements in the body of one request.
+const GATEWAY_VALUES_MAX: usize = 65_536;
 
 /// Services and messages of `proto/`.
 pub static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {

@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use kontiki_engine::base::limits::{EDGE_PIECE_BYTES, EDGE_PIECE_KEYS_MAX, READ_WHOLE_BYTES_MAX};
+use kontiki_engine::base::limits::{KIB, READ_WHOLE_BYTES_MAX};
 use kontiki_engine::keyspace::read::cursor::Cursor;
 use kontiki_engine::keyspace::request::{
     DeleteRangeResponse, KeyRange, KeyValue, RangeResponse, RequestOp, ResponseOp, TxnRequest,
@@ -22,6 +22,11 @@ use super::convert::{self, FRAME_PREFIX_BYTES, operation_header};
 use super::nested::{field_size, put_message_key};
 use super::pb::etcdserverpb as pb;
 use super::status::Status;
+
+/// Piece of a large response that is encoded at a time. Soft by one key with its value.
+const EDGE_PIECE_BYTES: usize = 256 * KIB as usize;
+/// Keys in such a piece.
+const EDGE_PIECE_KEYS_MAX: usize = 2_048;
 
 /// Large response, partly encoded.
 #[derive(Default)]

@@ -5,7 +5,6 @@
 //! only after the last one has left.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use kontiki_engine::base::limits::RANGE_STREAM_FIRST_KEYS;
 use kontiki_engine::keyspace::request::{
     KeyValue, RangeRequest, RangeResponse, SortOrder, SortTarget,
 };
@@ -13,6 +12,9 @@ use kontiki_engine::shard::event::{Header, Identity};
 
 use super::convert;
 use super::large::Large;
+
+/// The first chunk of a streamed read, in keys.
+const RANGE_STREAM_FIRST_KEYS: i64 = 10;
 
 /// Next step after a page.
 pub enum Step {

@@ -6,7 +6,7 @@
 
 use indexmap::IndexMap;
 use kontiki_engine::base::limits::{
-    ENTRY_SIZE_BYTES_MAX, IMPORTED_VALUE_BYTES_MAX, OFFLINE_PLAIN_BYTES_MAX, RESTORED_DELETIONS_MAX,
+    ENTRY_SIZE_BYTES_MAX, IMPORTED_VALUE_BYTES_MAX, OFFLINE_PLAIN_BYTES_MAX,
 };
 use kontiki_engine::base::{Index, LeaseId};
 use kontiki_engine::keyspace::Keyspace;
@@ -27,6 +27,8 @@ use super::records::{Record, RecordKey, parse_lease};
 const KEY_SHOWN_BYTES_MAX: usize = 256;
 /// The array of sorted versions shrinks in this many steps, so that the keyspace can reuse its memory.
 const SHRINK_STEPS: usize = 16;
+/// Deletions of one revision that a snapshot may lack.
+const RESTORED_DELETIONS_MAX: u32 = 1 << 20;
 
 /// A state cannot be made of a file.
 #[derive(Debug, thiserror::Error)]

@@ -13,8 +13,7 @@
 use std::fmt;
 
 use kontiki_engine::base::limits::{
-    CHECKPOINT_RESERVE_HEADROOM_BYTES, CORE_FIXED_BYTES, KIB, LOG_BYTES_MAX,
-    MEMORY_BUDGET_BYTES_MIN, MEMORY_BUDGET_SHARE_DIVISOR, MIB, RECENT_ENTRIES_BYTES_MAX,
+    CHECKPOINT_RESERVE_HEADROOM_BYTES, KIB, LOG_BYTES_MAX, MIB, RECENT_ENTRIES_BYTES_MAX,
     SEGMENT_SIZE_BYTES, SHARD_STAGED_BYTES_MAX,
 };
 
@@ -24,6 +23,12 @@ use super::Cores;
 const CORES_SHARE_DIVISOR: u64 = 8;
 /// Cores that any memory limit allows.
 const CORES_ALLOWED_MIN: u64 = 2;
+/// Memory that is set aside for each core: idle buffers, mailboxes, rings and caches of the allocator.
+const CORE_FIXED_BYTES: u64 = 20 * MIB;
+/// Smallest memory budget that a member can work with.
+const MEMORY_BUDGET_BYTES_MIN: u64 = 64 * MIB;
+/// One part in this many of the available memory stays outside the default memory budget.
+const MEMORY_BUDGET_SHARE_DIVISOR: u64 = 4;
 
 /// Returns the size in the line of `/proc/meminfo` that begins with `label`.
 #[must_use]

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use kontiki_datadir::partial::require_whole;
 use kontiki_datadir::private;
 use kontiki_engine::base::ShardId;
-use kontiki_engine::base::limits::BACKUP_SORT_BYTES_MIN;
 use kontiki_engine::keyspace::Keyspace;
 use kontiki_engine::shard::held::Held;
 use kontiki_etcd::backup::digest::FileDigest;
 use kontiki_etcd::backup::export::{Exporter, Surroundings};
 use kontiki_etcd::backup::part::Part;
+use kontiki_serve::limits::BACKUP_SORT_BYTES_MIN;
 
 use super::member::{Member, OfflineError};
 use super::{Manifest, SavedShard};

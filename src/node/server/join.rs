@@ -4,25 +4,28 @@
 //! lists this member's peer URLs, for a limited time, and logs the reason of the wait.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use kontiki_engine::base::etcd_ids::member_id;
-use kontiki_engine::base::limits::{
-    JOIN_PAUSE, JOIN_TIME_MAX, PEER_HANDSHAKE_SLOW, PEER_HANDSHAKE_TIMEOUT, PEER_PROBE_TIMEOUT,
-};
+use kontiki_engine::base::limits::JOIN_PAUSE;
 use kontiki_engine::base::{ClusterId, MemberId};
 use kontiki_engine::shard::PrefixError;
 use kontiki_host::clock::Clock;
+use kontiki_replica::limits::{PEER_HANDSHAKE_SLOW, PEER_HANDSHAKE_TIMEOUT};
 use kontiki_replica::transport::join::{ClusterView, JoinError, ListedMember, ask};
 use kontiki_runtime::io::executor::{self, ExecutorError, sleep, timeout};
 use kontiki_runtime::tls::Tls;
 
 use super::peer_urls::are_same_sockets;
 use crate::config::{Config, Founding, Url, texts};
+use crate::limits::PEER_PROBE_TIMEOUT;
 
 /// Default of `--initial-cluster-token`. `etcdctl member add` does not print the token, so a new member of any cluster
 /// may have the default.
 const TOKEN_DEFAULT: &str = "etcd-cluster";
+/// Longest time that a joining member waits until the cluster lists it.
+const JOIN_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Place of a new member in its cluster.
 #[derive(Debug)]

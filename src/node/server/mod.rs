@@ -36,7 +36,6 @@ use kontiki_datadir::log::WriteMode;
 use kontiki_datadir::marks::Mark;
 use kontiki_datadir::presence::Presence;
 use kontiki_datadir::removed;
-use kontiki_engine::base::limits::MAILBOX_BATCHES_MAX;
 use kontiki_engine::base::url::socket_file;
 use kontiki_engine::base::{ClusterId, MemberId, ShardId};
 use kontiki_engine::shard::Prefixes;
@@ -61,6 +60,7 @@ use socket2::TcpKeepalive;
 use self::clients::ARRIVALS_MAX;
 use self::member::{Countdown, Part, Shared, StoppedEarly, core_main};
 use crate::config::{Config, ConfigError, ListenUrl};
+use crate::limits::MAILBOX_BATCHES_MAX;
 use crate::logging::audit::{AuditError, AuditThread};
 use crate::offline::{force, import};
 

@@ -9,8 +9,7 @@ use kontiki_datadir::identity::Identity;
 use kontiki_engine::base::FeatureLevel;
 use kontiki_engine::base::ShardId;
 use kontiki_engine::base::limits::{
-    CHECKPOINT_PAYLOAD_BYTES_MIN, DESCRIPTORS_RESERVED, LEASE_CHECKPOINT_INTERVAL, LOG_BYTES_MAX,
-    RECENT_ENTRIES_BYTES_MAX,
+    CHECKPOINT_PAYLOAD_BYTES_MIN, DESCRIPTORS_RESERVED, LOG_BYTES_MAX, RECENT_ENTRIES_BYTES_MAX,
 };
 use kontiki_engine::base::planted::Planted;
 use kontiki_engine::raft::Windows;
@@ -41,6 +40,9 @@ use crate::config::{
     AllowList, Config, FilesInMemory, FixedMemory, JwtSettings, MemoryPlan, texts,
 };
 use crate::limits::CORE_DESCRIPTORS;
+
+/// Time between two checkpoints of a lease with the gate `LeaseCheckpoint`, as in etcd. Shorter leases get none.
+const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_mins(5);
 
 /// Bounds the cores of `config` by the memory limit of the process, and returns the budget that they leave.
 pub fn plan_memory(config: &mut Config, limit_bytes: u64) -> MemoryPlan {

@@ -13,10 +13,7 @@ use kontiki_datadir::known;
 use kontiki_datadir::log::LogWriter;
 use kontiki_datadir::segments::{DiskSettings, DiskThread};
 use kontiki_engine::base::ShardId;
-use kontiki_engine::base::limits::{
-    CHECKPOINT_RESPONSES_MAX, DISK_RESPONSES_MAX, LEADER_WAIT_SECONDS_MAX, MAILBOX_BATCHES_MAX,
-    PEER_HANDSHAKES_MAX, SEGMENT_SIZE_BYTES,
-};
+use kontiki_engine::base::limits::{CHECKPOINT_BLOCKS_WAITING_MAX, SEGMENT_SIZE_BYTES};
 use kontiki_engine::shard::event::{ClientRequest, Member};
 use kontiki_engine::shard::{BulkLimits, Settings, Shard};
 use kontiki_engine::wal::{Geometry, LogIdentity};
@@ -26,6 +23,7 @@ use kontiki_replica::driver::recorder::Recorder;
 use kontiki_replica::driver::recovery::{self, GroupRecord, RecoveryError, ShardPaths, recover};
 use kontiki_replica::driver::router::{Doorbell, Outbound, Router};
 use kontiki_replica::driver::scrub::{self, Scrubbed};
+use kontiki_replica::limits::PEER_HANDSHAKES_MAX;
 use kontiki_runtime::io::executor::{Queue, Task, sleep, spawn_local, timeout};
 use kontiki_runtime::io::heap;
 use kontiki_runtime::io::mailbox::{Receiver, Sender, mailbox};
@@ -37,9 +35,17 @@ use super::member::{Failure, Shared};
 use super::peers::{self, PeerPort};
 use super::{ServerError, repair, settings};
 use crate::config::{Config, FilesInMemory};
+use crate::limits::MAILBOX_BATCHES_MAX;
 
 /// Time between two measurements of the heap during a recovery.
 const HEAP_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Messages from the disk thread that the core has not looked at.
+const DISK_RESPONSES_MAX: usize = 64;
+/// Messages from the thread that writes checkpoints: one for each block, one for the whole, one for a read, one for the
+/// reserve.
+const CHECKPOINT_RESPONSES_MAX: usize = CHECKPOINT_BLOCKS_WAITING_MAX + 4;
+/// Longest time that a starting member of a group waits for a leader before it serves without one, in seconds.
+const LEADER_WAIT_SECONDS_MAX: u64 = 5;
 
 /// Mailbox of a shard for the requests of other cores.
 pub(super) type Requests = Sender<Vec<ClientRequest>>;

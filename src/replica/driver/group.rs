@@ -17,7 +17,6 @@ use kontiki_datadir::identity::IdentityFiles;
 use kontiki_datadir::known;
 use kontiki_datadir::log::WriteMode;
 use kontiki_datadir::presence;
-use kontiki_engine::base::limits::PEER_EVENTS_PER_TURN_MAX;
 use kontiki_engine::base::{FeatureLevel, Incarnation, Instant, MemberId};
 use kontiki_engine::shard::Shard;
 use kontiki_engine::shard::event::{
@@ -36,6 +35,8 @@ use super::log_reads::LogReads;
 const DEADLINE_PAUSE: Duration = Duration::from_millis(1);
 /// Pause between two attempts to store a file on a full disk.
 const SPACE_RETRY: Duration = Duration::from_secs(1);
+/// Events from other members that one turn of a shard handles.
+const PEER_EVENTS_PER_TURN_MAX: usize = 256;
 
 /// Connections to the other members. Nothing in it blocks, and messages may be lost.
 pub trait Peers {

@@ -1,9 +1,10 @@
 //! The driver's part of defragmentation: measures the heap for one shard, and sets the allocator up as the shard decides.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use kontiki_engine::base::Instant;
-use kontiki_engine::base::limits::{MEMORY_MEASURE_IDLE, MIB, SLICE_STEPS_MAX};
+use kontiki_engine::base::limits::{MIB, SLICE_STEPS_MAX};
 use kontiki_engine::keyspace::Keyspace;
 use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::shard::replay::Replayer;
@@ -12,6 +13,8 @@ use kontiki_runtime::io::heap::{self, CacheBypass};
 
 /// Bytes that a core allocates or frees before it measures the memory early.
 const MEASURE_TURNOVER_BYTES: u64 = 2 * MIB;
+/// Age at which a shard with little work measures the memory of the process again. That costs more than an idle tick.
+const MEMORY_MEASURE_IDLE: Duration = Duration::from_secs(1);
 
 /// See [`HeapUsage::freed_bytes`].
 static FREED_BYTES: AtomicU64 = AtomicU64::new(0);

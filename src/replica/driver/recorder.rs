@@ -6,12 +6,14 @@ use std::io;
 
 use kontiki_datadir::damaged;
 use kontiki_datadir::held::HeldFile;
-use kontiki_engine::base::limits::RECORDER_REQUESTS_MAX;
 use kontiki_engine::shard::Shard;
 use kontiki_engine::shard::held::Held;
 use kontiki_runtime::io::background::{RequestThread, run_background};
 
 use super::recovery::{RecoveredLog, ShardPaths};
+
+/// Records of a shard's held state that wait for their thread.
+const RECORDER_REQUESTS_MAX: usize = 4;
 
 enum Request {
     Write(Held),

@@ -17,10 +17,7 @@ use kontiki_datadir::held::HeldFile;
 use kontiki_datadir::read::sync_files;
 use kontiki_datadir::survey::{log_files, read_segments};
 use kontiki_datadir::{known, unreadable};
-use kontiki_engine::base::limits::{
-    RECOVERY_BATCH_BYTES, RECOVERY_BATCH_PIECES_MAX, RECOVERY_BATCHES_MAX,
-    RECOVERY_UNAPPLIED_BYTES_MAX,
-};
+use kontiki_engine::base::limits::{KIB, MIB};
 use kontiki_engine::checkpoint::Source;
 use kontiki_engine::shard::event::{KnownMembers, UnknownRow};
 use kontiki_engine::shard::held::Held;
@@ -38,6 +35,15 @@ use kontiki_runtime::io::mailbox::{Sender, mailbox};
 use kontiki_runtime::io::stats::CoreStats;
 
 use super::heap_meter::HeapMeter;
+
+/// Pieces of a log that travel together from the walking thread to the core.
+const RECOVERY_BATCH_PIECES_MAX: usize = 1_024;
+/// Rebuilt bytes of entries at which such a batch ends.
+const RECOVERY_BATCH_BYTES: u64 = 256 * KIB;
+/// Rebuilt bytes of unapplied entries above which the walking thread waits.
+const RECOVERY_UNAPPLIED_BYTES_MAX: u64 = 2 * MIB;
+/// Batches that wait for the core.
+const RECOVERY_BATCHES_MAX: usize = 16;
 
 /// Recovered log, with the state of its shard.
 pub struct RecoveredLog {

@@ -7,12 +7,12 @@
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::time::Duration;
 
 use kontiki_datadir::checkpoint::damaged_checkpoint;
 use kontiki_datadir::presence::{self, NeededFile};
 use kontiki_datadir::read::read_segment;
 use kontiki_datadir::unreadable;
-use kontiki_engine::base::limits::{SCRUB_INTERVAL, SCRUB_SEGMENT_PAUSE};
 use kontiki_engine::base::{Index, ShardId};
 use kontiki_engine::shard::event::Event;
 use kontiki_engine::wal::{Geometry, LogIdentity, SealedDamage, SealedSegment, check_sealed};
@@ -24,6 +24,10 @@ use super::router::Doorbell;
 
 /// Lost files on their way to the core. The next check sends the others.
 const LOSSES_MAX: usize = 64;
+/// Time between two passes over the sealed segments.
+const SCRUB_INTERVAL: Duration = Duration::from_hours(24);
+/// Pause between two segments of one pass, so that it takes a small share of the disk.
+const SCRUB_SEGMENT_PAUSE: Duration = Duration::from_secs(2);
 
 /// Data that the shard's core and the scrub share.
 #[derive(Default)]

@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use futures_lite::future::or;
 use kontiki_engine::base::MemberId;
-use kontiki_engine::base::limits::{PEER_PROMPT_SEGMENT_BYTES, PEER_SETTLED};
 use kontiki_engine::base::prng::Prng;
 use kontiki_engine::base::url::{Url, UrlFault};
 use kontiki_host::clock::Clock;
@@ -26,6 +25,11 @@ use super::greet::{GreetError, Greeted, complain_of_link, greet};
 use super::hello::{Path, Refusal};
 use super::link::LinkError;
 use super::peer_socket::{self, PeerSocket};
+
+/// TCP segment size of the prompt path. Such segments pass a link that drops large packets.
+const PEER_PROMPT_SEGMENT_BYTES: u32 = 536;
+/// A connection that held for less counts as a failed attempt.
+const PEER_SETTLED: Duration = Duration::from_secs(1);
 
 /// Error of an attempt to connect.
 #[derive(Debug, thiserror::Error)]

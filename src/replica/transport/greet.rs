@@ -8,7 +8,6 @@ use std::net::SocketAddr;
 use std::rc::{Rc, Weak};
 
 use futures_lite::future::or;
-use kontiki_engine::base::limits::{PEER_HANDSHAKES_MAX, PEER_RECEIVE_BUFFER_BYTES};
 use kontiki_engine::base::{MemberId, Term};
 use kontiki_engine::raft::{Body, Message};
 use kontiki_engine::shard::event::PeerMessage;
@@ -21,6 +20,7 @@ use super::join::{self, ClusterView};
 use super::link::{Link, LinkError, LinkTerms};
 use super::peer_socket::{MovingSocket, PeerSocket, Receiver, Sender};
 use super::{Shared, TransportEvent};
+use crate::limits::{PEER_HANDSHAKES_MAX, PEER_RECEIVE_BUFFER_BYTES};
 
 /// Error of a greeting.
 #[derive(Debug, thiserror::Error)]

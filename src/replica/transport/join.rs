@@ -20,9 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_engine::base::checksum::crc32c;
-use kontiki_engine::base::limits::{
-    PEER_HANDSHAKE_TIMEOUT, PEER_HANDSHAKES_MAX, PEER_JOIN_BYTES_MAX,
-};
+use kontiki_engine::base::limits::MIB;
 use kontiki_engine::base::url::{Url, UrlFault};
 use kontiki_engine::base::{ClusterId, MemberId};
 use kontiki_engine::frame::fields::u32_at;
@@ -34,9 +32,12 @@ use kontiki_runtime::tls::Tls;
 use serde::{Deserialize, Serialize};
 
 use super::peer_socket::{self, PeerSocket, Sender};
+use crate::limits::{PEER_HANDSHAKE_TIMEOUT, PEER_HANDSHAKES_MAX};
 
 /// Size of the question, and of the answer's part before the object.
 const HEAD_BYTES: usize = 16;
+/// Longest answer to a member that joins: 64 members with hundreds of URLs each.
+const PEER_JOIN_BYTES_MAX: usize = MIB as usize;
 /// Question: eight bytes of magic, then zeros that a later version may use.
 const QUESTION: [u8; HEAD_BYTES] = *b"KTKJOIN?\0\0\0\0\0\0\0\0";
 /// Begin of the answer. The length of the object (u32) and its CRC-32C (u32) follow.

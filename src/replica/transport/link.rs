@@ -14,8 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_engine::base::limits::{
-    PEER_FLUSH_BYTES_MAX, PEER_FRAME_GROWTH_BYTES_MIN, PEER_PROMPT_QUEUED_BYTES_MAX,
-    PEER_RECEIVE_BUFFER_BYTES, PEER_UNKNOWN_FRAME_BYTES_MAX, PEER_UNSENT_BYTES_MAX,
+    KIB, MIB, PEER_PROMPT_QUEUED_BYTES_MAX, PEER_UNKNOWN_FRAME_BYTES_MAX, PEER_UNSENT_BYTES_MAX,
 };
 use kontiki_engine::base::{FeatureLevel, HistoryId, Incarnation, Instant, MemberId, ShardId};
 use kontiki_engine::frame::records::is_dense;
@@ -31,6 +30,7 @@ use super::outgoing::Unsent;
 use super::peer_socket::{Offload, Receiver, Sender};
 use super::wire::{self, WireError};
 use super::{TransportConfig, TransportEvent};
+use crate::limits::PEER_RECEIVE_BUFFER_BYTES;
 
 /// Smallest batch that a background thread sends. For a smaller one, two wakes cost the core more than the send.
 const OFFLOAD_BYTES_MIN: usize = 128 << 10;
@@ -39,6 +39,10 @@ const READ_AHEAD_BYTES: usize = PEER_RECEIVE_BUFFER_BYTES / 2;
 
 /// Encoded bytes that a prompt connection holds for the kernel; soft by one frame. A heartbeat cannot overtake them.
 const PROMPT_UNSENT_BYTES_MAX: usize = PEER_PROMPT_QUEUED_BYTES_MAX / 8;
+/// Bytes that the end of a turn hands to the kernel for one connection; the rest goes beside the shard.
+const PEER_FLUSH_BYTES_MAX: usize = MIB as usize;
+/// Least progress of a frame within its timeout: slower than any link over which members could follow each other.
+const PEER_FRAME_GROWTH_BYTES_MIN: usize = 64 * KIB as usize;
 
 /// Reason why a connection ended.
 #[derive(Debug, thiserror::Error)]

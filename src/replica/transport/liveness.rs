@@ -8,14 +8,17 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use kontiki_engine::base::Instant;
-use kontiki_engine::base::limits::{
-    PEER_RECONNECT_MAX, PEER_STALL_CHECKS, PEER_STALL_RETRANSMISSIONS,
-};
 use kontiki_host::clock::Clock;
 use kontiki_runtime::io::executor::sleep;
 use kontiki_runtime::io::retransmission::Backoff;
 
 use super::TransportConfig;
+use crate::limits::PEER_RECONNECT_MAX;
+
+/// Checks without received bytes after which a connection is stalled, and a fresh one is opened beside it.
+const PEER_STALL_CHECKS: u32 = 2;
+/// Consecutive retransmissions after which a connection is stalled, if the next one is later than a fresh attempt.
+const PEER_STALL_RETRANSMISSIONS: u8 = 2;
 
 /// Traffic of one connection.
 pub(super) struct Liveness {

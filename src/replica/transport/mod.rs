@@ -30,11 +30,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use kontiki_engine::base::limits::{
-    PEER_CONNECT_TIMEOUT, PEER_FRAME_TIMEOUT, PEER_HANDSHAKE_SLOW, PEER_HANDSHAKE_TIMEOUT,
-    PEER_PING_INTERVAL, PEER_RECEIVED_BYTES_MAX, PEER_RECONNECT_MAX, PEER_RECONNECT_MIN,
-    PEER_SILENCE_MAX,
-};
 use kontiki_engine::base::prng::Prng;
 use kontiki_engine::base::{ClusterId, FeatureLevel, Incarnation, MemberId, ShardId};
 use kontiki_engine::shard::Prefixes;
@@ -50,6 +45,22 @@ use kontiki_runtime::io::executor::{Queue, Task, spawn_local};
 use kontiki_runtime::io::mailbox::{Receiver, Sender};
 use kontiki_runtime::io::net::Listener;
 use kontiki_runtime::tls::Tls;
+
+use crate::limits::{
+    PEER_HANDSHAKE_SLOW, PEER_HANDSHAKE_TIMEOUT, PEER_RECEIVED_BYTES_MAX, PEER_RECONNECT_MAX,
+};
+
+/// Time in which a frame that has begun must grow by `PEER_FRAME_GROWTH_BYTES_MIN`, or end.
+const PEER_FRAME_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for a TCP connection to a peer. Faster attempts run beside a slow one.
+const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time between two checks of a connection. Each check sends a ping.
+const PEER_PING_INTERVAL: Duration = Duration::from_secs(1);
+/// Silence that ends a connection. It outlasts a gap of 5 seconds, which is etcd's timeout, with two ping intervals
+/// before it and a retransmission after it.
+const PEER_SILENCE_MAX: Duration = Duration::from_secs(8);
+/// Longest pause between the loss of a connection and the first attempt for another one.
+const PEER_RECONNECT_MIN: Duration = Duration::from_millis(2);
 
 /// Identity of this member, and its timeouts.
 #[derive(Clone, Debug)]

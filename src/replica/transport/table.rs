@@ -15,7 +15,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::task::Waker;
 
-use kontiki_engine::base::limits::{PEER_COMPLAINTS_MAX, PEER_DRAINING_MAX, PEER_UNKNOWN_MAX};
 use kontiki_engine::base::url::Url;
 use kontiki_engine::base::{MemberId, ShardId};
 use kontiki_engine::raft::{Body, PeerIncarnations};
@@ -28,6 +27,13 @@ use super::hello::{Path, Refusal};
 use super::inbox::Inbox;
 use super::link::{Link, LinkShares, LinkTerms, LongFrame};
 use super::{TransportEvent, TransportStats};
+
+/// Members that are heard without being known as peers.
+const PEER_UNKNOWN_MAX: usize = 16;
+/// Refused connections that are remembered, so that each is logged once.
+const PEER_COMPLAINTS_MAX: usize = 64;
+/// Replaced connections of one path that may still deliver their messages.
+const PEER_DRAINING_MAX: usize = 8;
 
 /// State of all peers. Never borrowed across a wait or while a task is started.
 #[derive(Default)]

@@ -12,7 +12,6 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_lite::io::{AsyncRead, AsyncWrite};
-use kontiki_engine::base::limits::{ACCEPTS_PER_TURN_MAX, LISTEN_BACKLOG};
 use kontiki_host::clock::{Clock, pause};
 use rustix::buffer::spare_capacity;
 use rustix::net::{RecvFlags, SendFlags, SocketFlags};
@@ -24,6 +23,10 @@ use crate::limits::EDGE_OVERLOAD_LOG_INTERVAL;
 
 /// Pause before a core accepts again after the kernel had no descriptor or memory.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+/// Connections the kernel holds for one listening socket until its core accepts them.
+const LISTEN_BACKLOG: i32 = 1_024;
+/// Connections taken from one listening socket before other tasks of the core run.
+const ACCEPTS_PER_TURN_MAX: usize = 64;
 
 /// A listening socket could not be opened.
 #[derive(Debug, thiserror::Error)]

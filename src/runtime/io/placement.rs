@@ -323,9 +323,9 @@ impl Cores {
 
 #[cfg(test)]
 mod tests {
-    use kontiki_engine::base::limits::CORE_FROZEN;
 
     use super::*;
+    use crate::limits::CORE_FROZEN;
 
     /// Goal: every request selects its CPUs, or is refused with the allowed ones.
     #[test]

@@ -7,10 +7,13 @@
 use std::sync::{Arc, OnceLock};
 
 use crossbeam::channel::{Sender, TrySendError, bounded};
-use kontiki_engine::base::limits::{POOL_JOBS_MAX, POOL_THREADS_MAX};
 
 use super::background::{OwnCpu, cpu_count, spawn};
 use super::mailbox::{Receiver, mailbox};
+use crate::limits::POOL_JOBS_MAX;
+
+/// Threads of one pool.
+const POOL_THREADS_MAX: usize = 8;
 
 type Job = Box<dyn FnOnce() + Send>;
 

@@ -26,7 +26,6 @@ use async_task::Runnable;
 use crossbeam::queue::SegQueue;
 use glommio::{Latency, LocalExecutorBuilder, Placement, Shares};
 use kontiki_engine::base::Instant;
-use kontiki_engine::base::limits::SLICE_TIME_MAX;
 use kontiki_host::clock::Clock;
 use rustix::event::{EventfdFlags, eventfd};
 
@@ -42,6 +41,8 @@ use crate::limits::BATCH_SOCKETS_MIN;
 const NEVER: Duration = Duration::from_secs(1 << 30);
 /// Registered I/O memory of a glommio executor, which is never used. The default would lock 10 MiB three times.
 const IO_MEMORY_BYTES: usize = 64 << 10;
+/// Time for which a core runs ready tasks before it polls for I/O again.
+const SLICE_TIME_MAX: Duration = Duration::from_micros(500);
 
 thread_local! {
     static CURRENT: RefCell<Option<Rc<Scheduler>>> = const { RefCell::new(None) };

@@ -8,14 +8,17 @@ use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use crossbeam::utils::CachePadded;
-use kontiki_engine::base::limits::{CORE_FROZEN, TURN_MAX};
 use kontiki_engine::base::{Instant, ShardId};
 use kontiki_engine::shard::activity::Activity;
 use kontiki_stalls::{BUCKETS, bucket};
 use rustix::process::Pid;
 
+use crate::limits::CORE_FROZEN;
+
 /// Flag in `OwnCounters::idle_nanos`.
 const IS_IDLE: u64 = 1 << 63;
+/// The longest turn of a core's loop that is not counted as a stall.
+const TURN_MAX: Duration = Duration::from_millis(1);
 
 /// Counters of one core. Only the core itself may call `turn_begin` and `turn_end`.
 #[derive(Debug, Default)]

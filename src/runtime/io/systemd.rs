@@ -17,11 +17,11 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
 
 use kontiki_engine::base::Instant;
-use kontiki_engine::base::limits::CORE_FROZEN;
 use kontiki_host::clock::Clock;
 use sd_notify::NotifyState;
 
 use super::stats::CoreStats;
+use crate::limits::CORE_FROZEN;
 
 /// Time that systemd is asked to grant a starting member beyond `TimeoutStartSec=`, from each message on.
 const START_EXTENSION: Duration = Duration::from_mins(1);

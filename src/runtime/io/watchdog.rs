@@ -15,7 +15,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{JoinHandle, park_timeout};
 use std::time::Duration;
 
-use kontiki_engine::base::limits::CORE_STUCK;
 use kontiki_host::clock::Clock;
 use kontiki_stalls::read_cpu_wait;
 
@@ -30,6 +29,8 @@ const REPORTED_FREEZE_MIN: Duration = Duration::from_millis(500);
 const REPORT_INTERVAL: Duration = Duration::from_mins(10);
 
 const STUCK_LOOKS: u32 = looks(CORE_STUCK);
+/// A core without progress for this long ends the process, because it holds leadership and connections.
+const CORE_STUCK: Duration = Duration::from_secs(30);
 
 const fn looks(span: Duration) -> u32 {
     (span.as_millis() / LOOK.as_millis()) as u32

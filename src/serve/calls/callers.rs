@@ -5,13 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_engine::base::Instant;
-use kontiki_engine::base::limits::AUTH_SIGNED_TOKENS_MAX;
 use kontiki_engine::keyspace::auth::{Principal, Proof, TokenDigest};
 use kontiki_engine::shard::event::Caller;
 use kontiki_etcd::api::jwt::{Claims, Jwt};
 
 use super::edge::Edge;
 use crate::wire::grpc::Token;
+
+/// Signed tokens for which a core remembers the check of the signature.
+const AUTH_SIGNED_TOKENS_MAX: usize = 16_384;
 
 /// Keys and lifetime of signed tokens.
 #[derive(Debug)]

@@ -6,9 +6,7 @@
 use std::cell::RefCell;
 use std::io;
 
-use kontiki_engine::base::limits::{
-    BBOLT_BRANCH_BYTES_MAX, BBOLT_DEPTH_MAX, BBOLT_LEAF_BYTES_MAX, MIB,
-};
+use kontiki_engine::base::limits::{MIB, VERSION_BYTES_MAX};
 use kontiki_engine::frame::fields::{u16_at, u32_at, u64_at};
 
 use super::{
@@ -29,6 +27,12 @@ const PAGE_BYTES_MIN: u64 = 1_024;
 const PAGE_BYTES_MAX: u64 = 65_536;
 /// Largest read ahead of the walk.
 const WINDOW_BYTES_MAX: u64 = MIB;
+/// Longest leaf of an etcd database: etcd puts up to four values into a leaf, however large they are.
+const BBOLT_LEAF_BYTES_MAX: u64 = 4 * VERSION_BYTES_MAX;
+/// Longest branch of an etcd database.
+const BBOLT_BRANCH_BYTES_MAX: u64 = MIB;
+/// Pages between the root of an etcd database and a leaf.
+const BBOLT_DEPTH_MAX: usize = 32;
 
 /// A file cannot be read as one of bbolt.
 #[derive(Debug, thiserror::Error)]

@@ -3,9 +3,12 @@
 use std::fmt::Write as _;
 
 use kontiki_datadir::partial::require_whole;
-use kontiki_engine::base::limits::{SALVAGE_GAPS_SHOWN_MAX, SALVAGE_LEASE_SECONDS};
+use kontiki_engine::base::limits::SALVAGE_LEASE_SECONDS;
 
 use super::Salvaged;
+
+/// Lost parts of a log that a report lists.
+const SALVAGE_GAPS_SHOWN_MAX: usize = 20;
 
 impl Salvaged {
     /// Appends the report to `lines`.

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use kontiki_engine::base::ClusterId;
-use kontiki_engine::base::limits::PEER_PROBE_TIMEOUT;
 use kontiki_host::dial::dns::is_unknown_name;
 use kontiki_replica::transport::join::{ClusterView, JoinError, probe};
 use kontiki_runtime::io::dns::{find_absolute, search_domains};
@@ -14,6 +13,7 @@ use kontiki_runtime::tls::Tls;
 
 use super::plan::{History, Listed, Obstacle, Pod, View};
 use crate::config::StatefulSet;
+use crate::limits::PEER_PROBE_TIMEOUT;
 
 /// Time for one pod. Connections have shorter timeouts, so only a lookup takes this long. With the default options, each
 /// silent search domain takes 10 s.

@@ -6,11 +6,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use kontiki_engine::base::limits::{BACKUP_SORT_BYTES_MIN, BACKUPS_MAX};
+use kontiki_engine::base::limits::BACKUPS_MAX;
 use kontiki_runtime::io::memory_budget;
 
 pub(super) use self::hashes::HistoryHash;
 use self::hashes::KnownHashes;
+use crate::limits::BACKUP_SORT_BYTES_MIN;
 
 /// Reason to refuse a call.
 pub(super) const BACKUPS_FULL: &str =

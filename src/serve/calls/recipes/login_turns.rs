@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 
-use kontiki_engine::base::limits::POOL_JOBS_MAX;
+use kontiki_runtime::limits::POOL_JOBS_MAX;
 
 use crate::budget::semaphore::{Permit, Semaphore};
 

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use kontiki_engine::base::limits::{
-    PEER_CLIENT_QUEUED_BYTES_MAX, PEER_QUEUED_BYTES_MAX, PEER_RECEIVED_BYTES_MAX,
-    RAFT_INFLIGHT_BYTES_MAX,
+    PEER_CLIENT_QUEUED_BYTES_MAX, PEER_QUEUED_BYTES_MAX, RAFT_INFLIGHT_BYTES_MAX,
 };
 use kontiki_engine::base::{FeatureLevel, Incarnation, Index, MemberId};
 use kontiki_engine::keyspace::request::{DeleteRangeResponse, KeyValue};
 use kontiki_engine::raft::{Body, PeerIncarnations};
 use kontiki_engine::shard::event::{Admission, Header, PeerMessage, Response};
+use kontiki_replica::limits::PEER_RECEIVED_BYTES_MAX;
 use kontiki_replica::transport::TransportEvent;
 use kontiki_runtime::io::executor::{Queue, sleep, spawn_local, timeout};
 

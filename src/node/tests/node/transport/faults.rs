@@ -5,13 +5,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_engine::base::limits::{PEER_HANDSHAKE_TIMEOUT, PEER_PROMPT_QUEUED_BYTES_MAX};
+use kontiki_engine::base::limits::PEER_PROMPT_QUEUED_BYTES_MAX;
 use kontiki_engine::base::{Index, LeaseId};
 use kontiki_engine::shard::event::{
     Header, LeaseRequest, LeaseResponse, PeerMessage, Response, WriteRequest,
 };
 use kontiki_host::tls::TlsVersion;
 use kontiki_node::config::TlsSettings;
+use kontiki_replica::limits::PEER_HANDSHAKE_TIMEOUT;
 use kontiki_replica::transport::{TransportConfig, TransportEvent, join};
 use kontiki_runtime::tls::Tls;
 use socket2::{Domain, Socket, Type};
