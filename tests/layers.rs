@@ -12,15 +12,8 @@ const LEVELS: &[(&str, &[&[&str]])] = &[
         "cli",
         &[
             &["etcd_names", "terminal"],
-            &["changes", "connect"],
-            &[
-                "backup",
-                "gateway",
-                "member",
-                "migrate",
-                "preflight",
-                "read_mode",
-            ],
+            &["changes", "connect", "member"],
+            &["backup", "gateway", "migrate", "preflight", "read_mode"],
             &["ctl"],
             &["deploy", "tune"],
             &["command"],

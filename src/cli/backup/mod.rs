@@ -1,8 +1,11 @@
-//! The continuous backup (`follow`), its `archive`, and `kontiki restore` of an archive or a snapshot.
+//! Backups: `save` makes one, perhaps in a `series`. `follow` writes a continuous one to an `archive`. `restore` reads all.
 
 pub(crate) mod archive;
+pub(crate) mod download;
 pub(crate) mod follow;
 pub(crate) mod restore;
+pub(crate) mod save;
+mod series;
 
 use std::process::ExitCode;
 

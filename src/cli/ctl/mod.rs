@@ -36,7 +36,7 @@ pub(crate) struct CommandLine {
 #[group(skip)]
 pub(crate) struct Backup {
     #[command(flatten)]
-    backup: commands::Backup,
+    backup: crate::backup::save::Backup,
     #[command(flatten)]
     follow: follow::FollowFlags,
     #[command(flatten)]

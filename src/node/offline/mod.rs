@@ -18,7 +18,7 @@ pub use accept_cut::{AcceptCutError, accept_cut};
 pub use force::ForceError;
 pub use import::ImportError;
 pub use inspect::{LastEntry, Report, ShardReport, inspect};
-pub use manifest::{Manifest, SavedShard, SourceState};
+pub use manifest::{HISTORY_FILE, Manifest, SavedShard};
 pub use member::OfflineError;
 pub use restore::{
     POINT_DIRECTORY, RestoreCommand, RestoreError, check_backup, check_saved_digest, restore,

@@ -25,7 +25,6 @@ use std::time::Duration;
 
 use kontiki_client::{Retry, now, wait};
 use kontiki_engine::base::Instant;
-use kontiki_node::offline::SourceState;
 use sd_notify::NotifyState;
 
 use self::health::Proof;
@@ -39,6 +38,7 @@ use crate::backup::archive::{
     Archive, ArchiveError, BucketFlags, Catalog, Head, RENEWAL_INTERVAL, Removal, Tail, TreeMark,
     revisions_text, with_retries,
 };
+use crate::backup::series::SourceState;
 use crate::changes::stream::Break;
 use crate::changes::{Position, time_text, wall_ms};
 use crate::connect::flags::{Flags, duration};

@@ -31,7 +31,7 @@ use kontiki_node::config::{ETCD_VERSION, KONTIKI_VERSION};
 
 pub(super) use self::etcdutl::Etcdutl;
 pub(super) use self::explain::Explain;
-pub(super) use self::shards::Backup;
+use crate::backup::save::Backup;
 use crate::connect::flags::Flags;
 use crate::terminal::failure::{Failure, Outcome};
 use crate::terminal::print;

@@ -14,6 +14,7 @@ use kontiki_etcd::backup::part::Part;
 use kontiki_etcd::backup::records::{Record, RecordKey};
 use kontiki_node::server::check_saved_digest;
 
+use crate::backup::download::file_error;
 use crate::changes::snapshot::{Database, open_database};
 use crate::ctl::output::{Printer, Table, fields, json, size};
 use crate::terminal::failure::{Failure, Outcome};
@@ -201,7 +202,7 @@ fn hash_buckets(database: &Database<'_>) -> Outcome<u32> {
 
 /// Opens a file, and verifies its digest.
 fn open(path: &Path) -> Outcome<PacedFile> {
-    let file = PacedFile(File::open(path).map_err(super::snapshot::file_error(path))?);
+    let file = PacedFile(File::open(path).map_err(file_error(path))?);
     // A foreign or truncated file has a clearer error than a mismatch.
     open_database(&file)?;
     check_saved_digest(&file, path).map_err(Failure::error)?;

@@ -1,23 +1,19 @@
 //! List of the snapshots in a directory that `kontiki backup` has made.
 
-mod series;
-
 use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 
+use kontiki_datadir::directory::{DirectoryError, replace_file};
 use kontiki_engine::base::ShardId;
 use kontiki_engine::base::limits::MIB;
 use kontiki_engine::shard::Prefixes;
 use serde::{Deserialize, Serialize};
 
-pub use self::series::SourceState;
-use kontiki_datadir::directory::{DirectoryError, replace_file};
-
 pub(super) const FILE: &str = "manifest.json";
 /// File with [`Manifest::history`], as a line in hexadecimal. Released versions reject a further field in the manifest.
-const HISTORY_FILE: &str = "history-id";
+pub const HISTORY_FILE: &str = "history-id";
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

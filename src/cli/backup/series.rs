@@ -4,7 +4,7 @@
 
 use std::fs;
 use std::io;
-use std::num::NonZeroUsize;
+use std::num::{NonZeroU64, NonZeroUsize};
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
@@ -12,9 +12,8 @@ use jiff::civil::DateTime;
 use kontiki_datadir::directory::{rename_durably, replace_file};
 use kontiki_engine::base::ClusterId;
 use kontiki_host::clock;
+use kontiki_node::offline::HISTORY_FILE;
 use serde::{Deserialize, Serialize};
-
-use super::{HISTORY_FILE, Manifest};
 
 const NAME_FORMAT: &str = "backup-%Y%m%dT%H%M%S%.3fZ";
 const UNCONFIRMED: &str = "unconfirmed";
@@ -29,16 +28,15 @@ type Measure<'a> = &'a dyn Fn(&Path) -> Option<Vec<i64>>;
 
 /// State of a backup's source that reports no history id.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct SourceState {
-    pub cluster: u64,
+pub(super) struct SourceState {
+    pub(super) cluster: u64,
     /// Revision of each shard.
-    pub revisions: Vec<i64>,
+    pub(super) revisions: Vec<i64>,
 }
 
 impl SourceState {
     /// Returns whether `next` may have the same history: it has this cluster id, and no revision has decreased.
-    #[must_use]
-    pub fn seems_continued_by(&self, next: &SourceState) -> bool {
+    pub(super) fn seems_continued_by(&self, next: &SourceState) -> bool {
         self.cluster == next.cluster && has_reached(&next.revisions, &self.revisions)
     }
 }
@@ -59,19 +57,20 @@ impl Lineage {
     }
 }
 
-impl Manifest {
-    /// Returns the path for a new backup in the directory `series`.
-    #[must_use]
-    pub fn next_in(series: &Path) -> PathBuf {
+/// Directory of periodic backups.
+pub(super) struct Series<'a> {
+    pub(super) directory: &'a Path,
+}
+
+impl Series<'_> {
+    /// Returns the path for a new backup.
+    pub(super) fn next(&self) -> PathBuf {
         let now = Timestamp::UNIX_EPOCH + clock::wall();
-        series.join(now.strftime(NAME_FORMAT).to_string())
+        self.directory.join(now.strftime(NAME_FORMAT).to_string())
     }
 
     /// Notes in a backup of a series which cluster it is from, and its revisions.
-    ///
-    /// # Errors
-    /// A file cannot be written.
-    pub fn label(backup: &Path, cluster: ClusterId, revisions: &[i64]) -> io::Result<()> {
+    pub(super) fn label(backup: &Path, cluster: ClusterId, revisions: &[i64]) -> io::Result<()> {
         replace_file(
             &backup.join(REVISIONS_FILE),
             &serde_json::to_vec(revisions)?,
@@ -85,16 +84,14 @@ impl Manifest {
     }
 
     /// Labels a new backup without a history id. See [`SourceState::seems_continued_by`].
-    ///
-    /// # Errors
-    /// The directory cannot be listed, or the label cannot be written.
-    pub fn infer_history(
-        series: &Path,
+    pub(super) fn infer_history(
+        &self,
         newest: &Path,
         cluster: ClusterId,
         revisions: Vec<i64>,
         is_confirmed: bool,
     ) -> io::Result<()> {
+        let series = self.directory;
         let names = directories_before(series, newest)?;
         let previous = names.iter().rfind(|name| is_backup(name));
         let previous = previous.and_then(|name| Lineage::load(&series.join(name)));
@@ -125,15 +122,13 @@ impl Manifest {
 
     /// Makes the directory `new` the only unconfirmed backup of its history. If the present one has any higher
     /// revision or is unreadable, removes `new` instead. Returns the unconfirmed backup, and whether it is the new one.
-    ///
-    /// # Errors
-    /// A directory cannot be renamed or removed.
-    pub fn keep_unconfirmed(
+    pub(super) fn keep_unconfirmed(
         &self,
         new: &Path,
+        id: Option<NonZeroU64>,
         measure: Measure<'_>,
     ) -> io::Result<(PathBuf, bool)> {
-        let path = new.with_file_name(self.unconfirmed_name(new)?);
+        let path = new.with_file_name(self.unconfirmed_name(new, id)?);
         if path.exists() {
             let pair = revisions_of(&path, measure).zip(revisions_of(new, measure));
             if !pair.is_some_and(|(old, new)| has_reached(&new, &old)) {
@@ -149,16 +144,14 @@ impl Manifest {
     ///
     /// Returns the names of two kinds of older backups that stay beyond `keep`: those of another or an unknown history,
     /// oldest first, and those with a higher revision than `newest`.
-    ///
-    /// # Errors
-    /// The directory cannot be listed, or a backup cannot be removed.
-    pub fn prune(
+    pub(super) fn prune(
         &self,
         newest: &Path,
+        id: Option<NonZeroU64>,
         keep: NonZeroUsize,
         measure: Measure<'_>,
     ) -> io::Result<[Vec<String>; 2]> {
-        let series = newest.parent().ok_or(io::ErrorKind::NotFound)?;
+        let series = self.directory;
         let (history, mut complete, mut others) = (history_of(newest)?, Vec::new(), Vec::new());
         for name in directories_before(series, newest)? {
             let path = series.join(&name);
@@ -174,8 +167,8 @@ impl Manifest {
         }
         complete.sort_by_key(|(_, revisions)| sum(revisions));
         complete.truncate(complete.len().saturating_sub(keep.get() - 1));
-        if self.history.is_some()
-            && let name = self.unconfirmed_name(newest)?
+        if id.is_some()
+            && let name = self.unconfirmed_name(newest, id)?
             && series.join(&name).exists()
         {
             let revisions = revisions_of(&series.join(&name), measure);
@@ -193,9 +186,9 @@ impl Manifest {
         Ok([others, higher])
     }
 
-    /// Returns the name of the unconfirmed backup with the history of `backup`.
-    fn unconfirmed_name(&self, backup: &Path) -> io::Result<String> {
-        if let Some(history) = self.history {
+    /// Returns the name of the unconfirmed backup with the history of `backup`, which has this `id`.
+    fn unconfirmed_name(&self, backup: &Path, id: Option<NonZeroU64>) -> io::Result<String> {
+        if let Some(history) = id {
             return Ok(format!("{UNCONFIRMED}-{history:016x}"));
         }
         let lineage = Lineage::load(backup).filter(|lineage| is_backup(&lineage.first));
@@ -258,14 +251,13 @@ fn history_of(backup: &Path) -> io::Result<Option<Vec<u8>>> {
 
 #[cfg(test)]
 mod tests {
-    use std::num::NonZeroU64;
-
     use super::*;
 
-    const MANIFEST: Manifest = Manifest {
-        shards: Vec::new(),
-        history: NonZeroU64::new(1),
-    };
+    const ID: Option<NonZeroU64> = NonZeroU64::new(1);
+
+    fn at(directory: &Path) -> Series<'_> {
+        Series { directory }
+    }
 
     /// Goal: the backups with the lowest revisions go first, and none goes that has any revision above the new backup's.
     #[test]
@@ -275,13 +267,13 @@ mod tests {
             let backup = root.path().join(format!("backup-{year}0101T000000.000Z"));
             fs::create_dir(&backup).expect("made");
             fs::write(backup.join(HISTORY_FILE), "1").expect("written");
-            Manifest::label(&backup, ClusterId(1), &revisions).expect("written");
+            Series::label(&backup, ClusterId(1), &revisions).expect("written");
             backup
         };
         let [higher, high, low] =
             [(2020, [1, 7]), (2021, [6, 6]), (2022, [5, 5])].map(|old| save(old.0, old.1));
         let two = NonZeroUsize::new(2).expect("not zero");
-        let kept = MANIFEST.prune(&save(2023, [9, 6]), two, &|_| None);
+        let kept = at(root.path()).prune(&save(2023, [9, 6]), ID, two, &|_| None);
         assert_eq!(kept.expect("pruned")[1], ["backup-20200101T000000.000Z"]);
         assert!(higher.exists() && high.exists() && !low.exists());
     }
@@ -290,17 +282,17 @@ mod tests {
     #[test]
     fn replaces_unconfirmed_by_revision() {
         let root = tempfile::tempdir().expect("a directory");
-        let manifest = Manifest {
-            shards: Vec::new(),
-            history: None,
-        };
         let keep = |year: u32, cluster, [users, keys]: [i64; 2]| {
             let (series, cluster) = (root.path(), ClusterId(cluster));
             let new = series.join(format!("backup-{year}0101T000000.000Z.part"));
             fs::create_dir(&new).expect("made");
-            Manifest::label(&new, cluster, &[users, keys]).expect("written");
-            Manifest::infer_history(series, &new, cluster, vec![keys], false).expect("written");
-            manifest.keep_unconfirmed(&new, &|_| None).expect("kept")
+            Series::label(&new, cluster, &[users, keys]).expect("written");
+            at(series)
+                .infer_history(&new, cluster, vec![keys], false)
+                .expect("written");
+            at(series)
+                .keep_unconfirmed(&new, None, &|_| None)
+                .expect("kept")
         };
         let first = root.path().join("unconfirmed-20200101T000000.000Z");
         assert_eq!(keep(2020, 1, [5, 5]), (first.clone(), true));
@@ -309,7 +301,8 @@ mod tests {
         assert_ne!(keep(2023, 2, [9, 9]).0, first);
         let confirmed = root.path().join("backup-20230202T000000.000Z.part");
         fs::create_dir(&confirmed).expect("made");
-        Manifest::infer_history(root.path(), &confirmed, ClusterId(1), vec![7], true)
+        at(root.path())
+            .infer_history(&confirmed, ClusterId(1), vec![7], true)
             .expect("written");
         let lineage = Lineage::load(&confirmed).expect("a lineage");
         assert_eq!(lineage.first, "backup-20230202T000000.000Z");
@@ -322,7 +315,7 @@ mod tests {
     #[test]
     fn prunes_only_old_backups() {
         let root = tempfile::tempdir().expect("a directory");
-        let newest = Manifest::next_in(root.path());
+        let newest = at(root.path()).next();
         let label = |backup: &Path, id| fs::write(backup.join(HISTORY_FILE), id).expect("written");
         let gone = [
             "backup-20200101T000000.000Z",
@@ -348,7 +341,7 @@ mod tests {
             }
         }
         fs::create_dir(&newest).expect("made");
-        let prune = |keep| MANIFEST.prune(&newest, keep, &|_| Some(Vec::new()));
+        let prune = |keep| at(root.path()).prune(&newest, ID, keep, &|_| Some(Vec::new()));
         let [others, _] = prune(NonZeroUsize::MIN).expect("pruned");
         assert_eq!(others, [unknown, foreign, gone[0], kept[2]]);
         label(&newest, "1");
