@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::Args;
 use kontiki_client::{Client, NEVER, Retry, now};
 use kontiki_datadir::checkpoint::PacedFile;
-use kontiki_datadir::directory::{DataDirectory, rename_durably};
+use kontiki_datadir::directory::DataDirectory;
 use kontiki_datadir::identity;
 use kontiki_datadir::private;
 use kontiki_engine::base::{ClusterId, Instant, ShardId};
@@ -44,6 +44,9 @@ pub(crate) struct Backup {
     /// Save into a new subdirectory backup-TIME of DIRECTORY, and then remove all but this many of the same history
     #[arg(long, value_name = "COUNT")]
     keep: Option<NonZeroUsize>,
+    /// Name the backups of --keep as `kontiki deploy` expects them: snapshot-TIME.db, a file unless there are shards
+    #[arg(long, requires = "keep", hide = true)]
+    as_snapshots: bool,
     /// Read the data directory of a stopped member instead of an endpoint; needs no leader and no login
     #[arg(long, value_name = "DIRECTORY")]
     data_dir: Option<String>,
@@ -78,11 +81,14 @@ impl Backup {
         }
         let Some(keep) = self.keep else {
             let saved = self.save(flags, &self.directory)?;
-            return saved.publish(&self.directory);
+            return saved.publish(&self.series(), &self.directory);
         };
         private::create_dir_all(series).map_err(file_error(series))?;
         let _lock = lock(series, flags.command_timeout.unwrap_or(LOCK_TIMEOUT))?;
         let newest = self.series().next();
+        self.series()
+            .remove_parts(&newest)
+            .map_err(file_error(series))?;
         let saved = self.save(flags, &newest)?;
         let measure = |backup: &Path| Some(Revisions::of(backup).ok()?.all());
         if let Some(doubt) = &saved.doubt {
@@ -98,7 +104,7 @@ impl Backup {
                 )),
             });
         }
-        saved.publish(&newest)?;
+        saved.publish(&self.series(), &newest)?;
         let kept = self
             .series()
             .prune(&newest, saved.manifest.history, keep, &measure);
@@ -123,6 +129,7 @@ impl Backup {
     fn series(&self) -> Series<'_> {
         Series {
             directory: &self.directory,
+            has_snapshots: self.as_snapshots,
         }
     }
 
@@ -197,8 +204,10 @@ impl Backup {
 
 impl Saved {
     /// Gives the backup its name. An unconfirmed one may be the last copy of the data, but a periodic job must fail.
-    fn publish(&self, directory: &Path) -> Outcome {
-        rename_durably(&self.part, directory).map_err(file_error(directory))?;
+    fn publish(&self, series: &Series<'_>, directory: &Path) -> Outcome {
+        series
+            .publish(&self.part, directory)
+            .map_err(file_error(directory))?;
         match &self.doubt {
             Some(doubt) => Err(unconfirmed(directory, doubt)),
             None => print_line(format!("Backup saved at {}", directory.display())),
@@ -210,7 +219,8 @@ impl Revisions {
     fn of(backup: &Path) -> Outcome<Revisions> {
         let mut revisions = Revisions::default();
         let paths = (0..).map(|id| Manifest::snapshot_path(backup, ShardId(id)));
-        for path in paths.take_while(|path| path.exists()) {
+        let whole = backup.is_file().then(|| backup.to_owned());
+        for path in paths.take_while(|path| path.exists()).chain(whole) {
             let file = PacedFile(fs::File::open(&path).map_err(file_error(&path))?);
             let database = open_database(&file).map_err(Failure::error)?;
             if revisions.shards.is_empty() {

@@ -10,16 +10,20 @@ use std::path::{Path, PathBuf};
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use kontiki_datadir::directory::{rename_durably, replace_file};
-use kontiki_engine::base::ClusterId;
+use kontiki_engine::base::{ClusterId, ShardId};
 use kontiki_host::clock;
-use kontiki_node::offline::HISTORY_FILE;
+use kontiki_node::offline::{HISTORY_FILE, Manifest};
 use serde::{Deserialize, Serialize};
 
 const NAME_FORMAT: &str = "backup-%Y%m%dT%H%M%S%.3fZ";
+/// Name of a backup that `kontiki deploy` has scheduled. It is a file, unless the member has shards.
+const SNAPSHOT_FORMAT: &str = "snapshot-%Y%m%dT%H%M%S%.3fZ.db";
 const UNCONFIRMED: &str = "unconfirmed";
 const CLUSTER_FILE: &str = "cluster-id";
 const LINEAGE_FILE: &str = "lineage.json";
 const REVISIONS_FILE: &str = "revisions";
+/// Labels that retention reads.
+const LABELS: [&str; 3] = [HISTORY_FILE, LINEAGE_FILE, REVISIONS_FILE];
 
 /// Reads the revisions of a backup without that label. Returns `None` if its snapshots are unreadable.
 ///
@@ -53,20 +57,35 @@ struct Lineage {
 impl Lineage {
     /// Returns `None` for a missing or damaged file, so that its backup is kept.
     fn load(backup: &Path) -> Option<Lineage> {
-        serde_json::from_slice(&fs::read(backup.join(LINEAGE_FILE)).ok()?).ok()
+        serde_json::from_slice(&fs::read(label_path(backup, LINEAGE_FILE)).ok()?).ok()
     }
 }
 
 /// Directory of periodic backups.
 pub(super) struct Series<'a> {
     pub(super) directory: &'a Path,
+    /// Whether the names have the [`SNAPSHOT_FORMAT`].
+    pub(super) has_snapshots: bool,
 }
 
 impl Series<'_> {
     /// Returns the path for a new backup.
     pub(super) fn next(&self) -> PathBuf {
         let now = Timestamp::UNIX_EPOCH + clock::wall();
-        self.directory.join(now.strftime(NAME_FORMAT).to_string())
+        self.directory.join(now.strftime(self.format()).to_string())
+    }
+
+    /// Removes the incomplete backups before `newest`, which may take the room that it needs.
+    pub(super) fn remove_parts(&self, newest: &Path) -> io::Result<()> {
+        for name in self.names_before(newest)? {
+            if name
+                .strip_suffix(".part")
+                .is_some_and(|it| self.is_backup(it))
+            {
+                fs::remove_dir_all(self.directory.join(name))?;
+            }
+        }
+        Ok(())
     }
 
     /// Notes in a backup of a series which cluster it is from, and its revisions.
@@ -92,8 +111,8 @@ impl Series<'_> {
         is_confirmed: bool,
     ) -> io::Result<()> {
         let series = self.directory;
-        let names = directories_before(series, newest)?;
-        let previous = names.iter().rfind(|name| is_backup(name));
+        let names = self.names_before(newest)?;
+        let previous = names.iter().rfind(|name| self.is_backup(name));
         let previous = previous.and_then(|name| Lineage::load(&series.join(name)));
         let source = SourceState {
             cluster: cluster.0,
@@ -134,13 +153,36 @@ impl Series<'_> {
             if !pair.is_some_and(|(old, new)| has_reached(&new, &old)) {
                 return fs::remove_dir_all(new).map(|()| (path, false));
             }
-            remove(&path)?;
+            // A rename replaces only a file.
+            if path.is_dir() {
+                remove(&path)?;
+            }
         }
-        rename_durably(new, &path).map(|()| (path, true))
+        self.rename(new, &path).map(|()| (path, true))
+    }
+
+    /// Gives the directory `part` the name of a confirmed backup.
+    pub(super) fn publish(&self, part: &Path, backup: &Path) -> io::Result<()> {
+        for label in LABELS
+            .iter()
+            .filter(|it| self.has_snapshots && part.join(it).exists())
+        {
+            let text = fs::read(part.join(label))?;
+            replace_file(&label_path(backup, label), &text).map_err(io::Error::other)?;
+        }
+        self.rename(part, backup)
+    }
+
+    fn rename(&self, part: &Path, backup: &Path) -> io::Result<()> {
+        if !self.has_snapshots || Manifest::snapshot_path(part, ShardId(1)).exists() {
+            return rename_durably(part, backup);
+        }
+        rename_durably(&Manifest::snapshot_path(part, ShardId::ROOT), backup)?;
+        fs::remove_dir_all(part)
     }
 
     /// Removes the backups with the history of `newest`, lowest revisions first, until `keep` are left. Also removes
-    /// that history's unconfirmed backup, and all incomplete ones before `newest`.
+    /// that history's unconfirmed backup.
     ///
     /// Returns the names of two kinds of older backups that stay beyond `keep`: those of another or an unknown history,
     /// oldest first, and those with a higher revision than `newest`.
@@ -153,11 +195,9 @@ impl Series<'_> {
     ) -> io::Result<[Vec<String>; 2]> {
         let series = self.directory;
         let (history, mut complete, mut others) = (history_of(newest)?, Vec::new(), Vec::new());
-        for name in directories_before(series, newest)? {
+        for name in self.names_before(newest)? {
             let path = series.join(&name);
-            if name.strip_suffix(".part").is_some_and(is_backup) {
-                fs::remove_dir_all(path)?;
-            } else if is_backup(&name) {
+            if self.is_backup(&name) {
                 let is_own = history.is_some() && history_of(&path)? == history;
                 match is_own.then(|| revisions_of(&path, measure)).flatten() {
                     Some(revisions) => complete.push((name, revisions)),
@@ -188,12 +228,53 @@ impl Series<'_> {
 
     /// Returns the name of the unconfirmed backup with the history of `backup`, which has this `id`.
     fn unconfirmed_name(&self, backup: &Path, id: Option<NonZeroU64>) -> io::Result<String> {
-        if let Some(history) = id {
-            return Ok(format!("{UNCONFIRMED}-{history:016x}"));
+        let suffix = id.map_or_default(|history| format!("-{history:016x}"));
+        if self.has_snapshots {
+            return Ok(format!("{UNCONFIRMED}{suffix}.db"));
+        } else if id.is_some() {
+            return Ok(format!("{UNCONFIRMED}{suffix}"));
         }
-        let lineage = Lineage::load(backup).filter(|lineage| is_backup(&lineage.first));
+        let lineage = Lineage::load(backup).filter(|lineage| self.is_backup(&lineage.first));
         let first = lineage.ok_or(io::ErrorKind::InvalidData)?.first;
         Ok(first.replacen("backup", UNCONFIRMED, 1))
+    }
+
+    fn format(&self) -> &'static str {
+        match self.has_snapshots {
+            true => SNAPSHOT_FORMAT,
+            false => NAME_FORMAT,
+        }
+    }
+
+    fn is_backup(&self, name: &str) -> bool {
+        DateTime::strptime(self.format(), name).is_ok()
+    }
+
+    /// Returns the sorted names that precede `newest`, and may be backups.
+    fn names_before(&self, newest: &Path) -> io::Result<Vec<String>> {
+        let mut names = Vec::new();
+        for entry in self.directory.read_dir()? {
+            let entry = entry?;
+            let path = entry.path();
+            if *path < *newest && (is_snapshot(&path) || entry.file_type()?.is_dir()) {
+                names.extend(entry.file_name().into_string().ok());
+            }
+        }
+        names.sort();
+        Ok(names)
+    }
+}
+
+fn is_snapshot(backup: &Path) -> bool {
+    backup.extension().is_some_and(|it| it == "db")
+}
+
+/// Returns the path of a label. Those of a snapshot are hidden files beside it.
+fn label_path(backup: &Path, label: &str) -> PathBuf {
+    let name = backup.file_name().unwrap_or_default().display();
+    match is_snapshot(backup) {
+        true => backup.with_file_name(format!(".{name}.{label}")),
+        false => backup.join(label),
     }
 }
 
@@ -202,7 +283,7 @@ fn has_reached(new: &[i64], old: &[i64]) -> bool {
 }
 
 fn revisions_of(backup: &Path, measure: Measure<'_>) -> Option<Vec<i64>> {
-    let label = fs::read(backup.join(REVISIONS_FILE)).unwrap_or_default();
+    let label = fs::read(label_path(backup, REVISIONS_FILE)).unwrap_or_default();
     let labelled = serde_json::from_slice(&label).ok();
     labelled.or_else(|| measure(backup))
 }
@@ -211,35 +292,27 @@ fn sum(revisions: &[i64]) -> i128 {
     revisions.iter().copied().map(i128::from).sum()
 }
 
-/// Renames a backup first, because a partly removed one must not look complete after a crash.
+/// Renames a directory first, because a partly removed one must not look complete after a crash.
 fn remove(backup: &Path) -> io::Result<()> {
     let part = backup.with_added_extension("part");
     if part.exists() {
         fs::remove_dir_all(&part)?;
     }
-    fs::rename(backup, &part)?;
-    fs::remove_dir_all(part)
-}
-
-fn is_backup(name: &str) -> bool {
-    DateTime::strptime(NAME_FORMAT, name).is_ok()
-}
-
-/// Returns the sorted names of the directories that precede `newest`.
-fn directories_before(series: &Path, newest: &Path) -> io::Result<Vec<String>> {
-    let mut names = Vec::new();
-    for entry in series.read_dir()? {
-        let entry = entry?;
-        if entry.path().as_path() < newest && entry.file_type()?.is_dir() {
-            names.extend(entry.file_name().into_string().ok());
-        }
+    if backup.symlink_metadata()?.is_dir() {
+        fs::rename(backup, &part)?;
+        fs::remove_dir_all(part)?;
+    } else {
+        fs::remove_file(backup)?;
     }
-    names.sort();
-    Ok(names)
+    for label in LABELS {
+        // Ignores errors: most backups have no such file.
+        let _ = fs::remove_file(label_path(backup, label));
+    }
+    Ok(())
 }
 
 fn history_of(backup: &Path) -> io::Result<Option<Vec<u8>>> {
-    match fs::read(backup.join(HISTORY_FILE)) {
+    match fs::read(label_path(backup, HISTORY_FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             Ok(Lineage::load(backup).map(|lineage| lineage.first.into_bytes()))
         }
@@ -256,7 +329,10 @@ mod tests {
     const ID: Option<NonZeroU64> = NonZeroU64::new(1);
 
     fn at(directory: &Path) -> Series<'_> {
-        Series { directory }
+        Series {
+            directory,
+            has_snapshots: false,
+        }
     }
 
     /// Goal: the backups with the lowest revisions go first, and none goes that has any revision above the new backup's.
@@ -276,6 +352,52 @@ mod tests {
         let kept = at(root.path()).prune(&save(2023, [9, 6]), ID, two, &|_| None);
         assert_eq!(kept.expect("pruned")[1], ["backup-20200101T000000.000Z"]);
         assert!(higher.exists() && high.exists() && !low.exists());
+    }
+
+    /// Goal: a snapshot is a file with hidden labels, or a directory with shards. Both go with their labels.
+    #[test]
+    fn snapshots() {
+        let root = tempfile::tempdir().expect("a directory");
+        let series = Series {
+            has_snapshots: true,
+            ..at(root.path())
+        };
+        let part = |year: u32, shards: u32| {
+            let part = root
+                .path()
+                .join(format!("snapshot-{year}0101T000000.000Z.db.part"));
+            fs::create_dir(&part).expect("made");
+            for shard in (0..shards).map(ShardId) {
+                fs::write(Manifest::snapshot_path(&part, shard), "").expect("written");
+            }
+            fs::write(part.join(HISTORY_FILE), "1").expect("written");
+            Series::label(&part, ClusterId(1), &[year.into()]).expect("written");
+            part
+        };
+        let [file, directory, newest] = [(2020, 1), (2021, 2), (2024, 1)].map(|(year, shards)| {
+            let part = part(year, shards);
+            series
+                .publish(&part, &part.with_extension(""))
+                .expect("published");
+            part.with_extension("")
+        });
+        assert!(file.is_file() && directory.is_dir());
+        let measure = |_: &Path| Some(vec![2022]);
+        for year in [2022, 2023] {
+            let kept = series.keep_unconfirmed(&part(year, 1), ID, &measure);
+            assert_eq!(
+                kept.expect("kept"),
+                (root.path().join("unconfirmed-0000000000000001.db"), true)
+            );
+        }
+        series
+            .prune(&newest, ID, NonZeroUsize::MIN, &measure)
+            .expect("pruned");
+        let entries = root.path().read_dir().expect("listed").flatten();
+        let mut left = Vec::from_iter(entries.map(|entry| entry.path()));
+        left.sort();
+        let labels = [HISTORY_FILE, REVISIONS_FILE].map(|label| label_path(&newest, label));
+        assert_eq!(left, [&labels[..], &[newest]].concat());
     }
 
     /// Goal: an unconfirmed backup replaces only a readable one of its lineage, and none with any higher revision.
@@ -340,6 +462,8 @@ mod tests {
                 );
             }
         }
+        at(root.path()).remove_parts(&newest).expect("removed");
+        assert!(!root.path().join(gone[1]).exists());
         fs::create_dir(&newest).expect("made");
         let prune = |keep| at(root.path()).prune(&newest, ID, keep, &|_| Some(Vec::new()));
         let [others, _] = prune(NonZeroUsize::MIN).expect("pruned");

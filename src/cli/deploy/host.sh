@@ -203,6 +203,11 @@ check_program() {
     /usr/bin/kontiki "$@" --help >/dev/null || fail "the program of this package does not run here, or rejects a setting"
 }
 
+check_backup_program() {
+    /usr/bin/kontiki backup --as-snapshots --help >/dev/null 2>&1 ||
+        fail "this package is too old for this program's scheduled backups; use the kontiki deploy of its own version"
+}
+
 # The copies of an interrupted update stay, because they are the last files that have worked.
 keep_previous() {
     [ ! -e $previous ] || return 0
@@ -417,7 +422,7 @@ verify() {
 
 # newest_snapshot HISTORY: prints the path of the last scheduled backup that may have this history.
 newest_snapshot() {
-    for path in $backups/snapshot-*Z.db ${1:+"$backups/$(unconfirmed_name "$1")"}; do
+    for path in $backups/snapshot-*Z.db ${1:+"$backups/unconfirmed-$1.db"}; do
         [ -e "$path" ] || continue
         history=$(grep -sx '[0-9a-f]\{16\}' "$backups/.${path##*/}.history-id" || true)
         if [ -z "$1" ] || [ "${history:-$1}" = "$1" ]; then echo "path $path"; fi

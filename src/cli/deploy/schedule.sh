@@ -4,11 +4,6 @@ timer=/etc/systemd/system/kontiki-backup.timer
 metrics=/var/lib/kontiki-metrics
 data_mark=/etc/kontiki/data-since
 
-# unconfirmed_name HISTORY: names the snapshot with the highest revisions among those without a majority.
-unconfirmed_name() {
-    echo "unconfirmed${1:+-$1}.db"
-}
-
 # Prints the time of the newest complete snapshot of the present data. Earlier data may have had another history.
 snapshot_time() {
     for path in $(ls -dt $data_mark $backups/snapshot-*Z.db 2>/dev/null); do

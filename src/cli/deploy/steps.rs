@@ -154,7 +154,13 @@ impl Deployment<'_> {
             )?;
         }
         let flags = join(self.inventory.flags(host));
-        ssh.run(&format!("check_program {flags}")).map(drop)
+        let backups = self
+            .inventory
+            .backup
+            .as_ref()
+            .map_or("", |_| "check_backup_program");
+        ssh.run(&format!("check_program {flags}\n{backups}"))
+            .map(drop)
     }
 
     fn install(&self, state: &State) -> Result<(), Error> {

@@ -76,7 +76,7 @@ func TestLayout(t *testing.T) {
 	other.await("journalctl | grep 'mount the log disk'")
 	// Without a majority, a backup fails. It keeps its snapshot, and the good one too.
 	contains(t, h.run("cd /var/lib/kontiki-backups; STATE_DIRECTORY=$PWD sh /etc/kontiki/backup.sh "+h.clientURL()+
-		" 1 retry 2>&1 || ls; kontiki ctl snapshot status unconfirmed-*.db; rm *.db"), "reaches no majority", good)
+		" 1 retry 2>&1 || ls; kontiki ctl snapshot status unconfirmed-*.db; rm *.db"), "no leader has confirmed", good)
 	h.run("systemctl stop kontiki")
 	other.hasLogDisk = false
 	s.fails("the log disk is missing on m1", "--recover", "m0")

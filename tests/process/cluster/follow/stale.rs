@@ -12,6 +12,8 @@ const SCRIPT: &str = concat!(
 );
 /// The script as `kontiki deploy` of 0.4.0 has installed it. It stays when only the package is upgraded.
 const RELEASED_SCRIPT: &str = include_str!("../released/cb80554e-backup.sh");
+/// The script of 0.5.0, which fakes a series from links.
+const LINKING_SCRIPT: &str = include_str!("../released/9ddc1afb-backup.sh");
 
 /// Periodic backups into one directory, of which one is kept.
 struct Job {
@@ -106,6 +108,7 @@ fn unconfirmed_backups_replace_no_good_one() {
         ("command", None),
         ("script", Some(SCRIPT)),
         ("released", Some(RELEASED_SCRIPT)),
+        ("linking", Some(LINKING_SCRIPT)),
     ];
     let jobs = jobs.map(|(name, script)| Job {
         directory: group.home().join(name),
@@ -153,35 +156,45 @@ fn swap_data(source: &mut Group) {
     source.start_missing();
 }
 
-/// Goal: the script keeps an unconfirmed snapshot with a higher revision if its own read fails. That also holds with a
-/// program that compares no revisions.
+/// Goal: the script continues the directory of 0.5.0's script, and that script can take over again. An unconfirmed
+/// snapshot with a higher revision stays. An interrupted backup goes, even if the next one fails.
 #[test]
-fn the_script_replaces_no_higher_snapshot() {
+fn scripts_continue_each_other() {
     let mut source = single("script", &[]);
     install_program(&source);
-    let job = Job {
+    let [old, new] = [LINKING_SCRIPT, SCRIPT].map(|script| Job {
         directory: source.home().join("script"),
-        script: Some(SCRIPT),
-    };
+        script: Some(script),
+    });
     swap_data(&mut source);
-    ctl(&source, &["put a 1"]);
-    assert!(job.run(&source, 0));
-    let history = fs::read_to_string(&files(&job.directory, "history-id")[0]).expect("read");
-    let higher = job
-        .directory
-        .join(format!("unconfirmed-{}.db", history.trim()));
-    fs::rename(&files(&job.directory, "Z.db")[0], higher).expect("moved");
-    swap_data(&mut source);
-    let path = source.home().join("kontiki");
-    let text = fs::read_to_string(&path).expect("read");
-    let text = text.replace("\nexec ", "\n[ $2 != --local ] || exit 1\n");
-    let unlabelled = format!("{text}[ $1 != backup ] || rm $2/*/revisions\n");
-    for (text, confirmed) in [(unlabelled, &[][..]), (text, &[0])] {
-        fs::write(&path, text).expect("written");
-        let has_succeeded = job.run(&source, 0);
-        assert_eq!(has_succeeded, !confirmed.is_empty());
-        job.check(confirmed, &[2]);
+    for (job, revision) in [(&old, 2), (&new, 3), (&old, 4)] {
+        ctl(&source, &["put a 1"]);
+        assert!(job.run(&source, 0));
+        job.check(&[revision], &[]);
     }
+    let history = fs::read_to_string(&files(&new.directory, "history-id")[0]).expect("read");
+    let higher = format!("unconfirmed-{}.db", history.trim());
+    fs::rename(
+        &files(&new.directory, "Z.db")[0],
+        new.directory.join(higher),
+    )
+    .expect("moved");
+    swap_data(&mut source);
+    assert!(new.run(&source, 0));
+    new.check(&[0], &[4]);
+
+    let part = new.directory.join("snapshot-20200101T000000.000Z.db.part");
+    fs::create_dir(&part).expect("made");
+    source.kill(0);
+    let mut command = Command::new(program());
+    command.args([
+        "backup",
+        "--keep=1",
+        "--as-snapshots",
+        "--data-dir=/dev/null",
+    ]);
+    let output = command.arg(&new.directory).output().expect("it runs");
+    assert!(!output.status.success() && !part.exists(), "{output:?}");
 }
 
 /// Goal: the backup of an old directory removes no backup with a later put, a later user or a later v2 key. A
