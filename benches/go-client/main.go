@@ -68,7 +68,6 @@ var (
 	watchers    = flag.Uint("watchers", 3, "watches of all keys in the shape watched, at the members in turn")
 	allowTmpfs  = flag.Bool("allow-tmpfs", false, "accept a -data-dir in memory, as a stand-in for a disk with power-loss protection")
 	roundTrip   = flag.Duration("round-trip", 0, "round trip to add between members")
-	callsPath   = flag.String("calls", "", "file to which each measurement appends the times of its calls, for benches/timeline.py")
 	countsWith  = flag.String("counts", "", "library built from benches/copies.c; prints counts instead of times, for benches/counts")
 	listed      = flag.Int("listed", 1_000_000, "keys for the lists; 0: no lists")
 )

@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"os"
 	"slices"
 	"strconv"
@@ -62,11 +61,6 @@ func (c *cluster) measure(load load) {
 		run = load.openLoop
 	}
 	run(max(*warmUp, 0), call)
-	if *callsPath != "" {
-		var save func()
-		call, save = c.record(load.name, call)
-		defer save()
-	}
 
 	countsBefore, stealBefore := c.counters.read(), stealTime()
 	servers, generator, begun := c.cpuTime(), readClock(unix.CLOCK_PROCESS_CPUTIME_ID), time.Now()
@@ -104,31 +98,6 @@ func stealTime() time.Duration {
 	ticks, err := strconv.Atoi(strings.Fields(string(text))[stealField])
 	check(err)
 	return time.Duration(ticks) * tick / time.Duration(strings.Count(string(text), "\ncpu"))
-}
-
-// record returns a call that notes its start and end, and a function that appends them to the file of -calls.
-func (c *cluster) record(shape string, call func(int)) (recorded func(int), save func()) {
-	var pids []int
-	for _, process := range c.processes {
-		pids = append(pids, process.Pid)
-	}
-	leaderPid := pids[c.withRole(leader)]
-	var mutex sync.Mutex
-	var calls [][2]time.Duration
-	clock, zero := readClock(unix.CLOCK_MONOTONIC), time.Now()
-	recorded = func(caller int) {
-		start := clock + time.Since(zero)
-		call(caller)
-		mutex.Lock()
-		defer mutex.Unlock()
-		calls = append(calls, [2]time.Duration{start, clock + time.Since(zero)})
-	}
-	return recorded, func() {
-		file, err := os.OpenFile(*callsPath, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
-		check(err)
-		check(json.NewEncoder(file).Encode(map[string]any{"side": c.side.name, "shape": shape, "pids": pids, "leader": leaderPid, "calls": calls}))
-		check(file.Close())
-	}
 }
 
 // closedLoop starts each caller's next call when its previous call returns. It returns the latencies.
