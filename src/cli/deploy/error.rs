@@ -39,11 +39,11 @@ pub(crate) enum Error {
     #[error(
         "the continuous backup on {0} is not ready:\n{1}\nFix the cause or raise --patience, and run the command again"
     )]
-    Follower(String, String),
+    BackupProcess(String, String),
     #[error(
         "the continuous backup on {0} is stopped or not ready; see `journalctl -u kontiki-follower` there. During a migration, it may fail until `kontiki migrate finish`; otherwise --apply starts it"
     )]
-    NoFollower(String),
+    NoBackupProcess(String),
     #[error(
         "{0} has a member or its data, or a gateway that is not of this deployment; correct its address, or take it out of `clients`"
     )]

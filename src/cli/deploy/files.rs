@@ -11,8 +11,8 @@ use kontiki_host::text::decode;
 use kontiki_node::server::read_root_password;
 
 use super::certificates::Certificates;
+use super::continuous_backup::CREDENTIALS_PATH;
 use super::error::Error;
-use super::follower::CREDENTIALS_PATH;
 use super::inventory::{Backup, Host, Inventory, LOG_LINK_PATH, ROOT_PASSWORD_PATH};
 use crate::backup::archive::default_profile;
 use crate::terminal::read_at_most;
@@ -60,14 +60,14 @@ pub(super) fn of_host(
     );
     // After the files that it names, in case of a crash.
     files.push((DROP_IN_PATH, drop_in(inventory, host)));
-    let follower = inventory.follower_on(host);
-    if inventory.backup.is_some() || follower.is_some() {
+    let continuous = inventory.continuous_backup_on(host);
+    if inventory.backup.is_some() || continuous.is_some() {
         files.push(("/etc/kontiki/backup.pem", certificates.backup(host)?));
     }
-    if let Some(follower) = follower {
+    if let Some(continuous) = continuous {
         files.push((
             "/etc/systemd/system/kontiki-follower.service",
-            follower_service(&follower.arguments(inventory), follower.directory()),
+            backup_process_service(&continuous.arguments(inventory), continuous.directory()),
         ));
         files.extend(credentials.s3.clone().map(|text| (CREDENTIALS_PATH, text)));
     }
@@ -136,8 +136,8 @@ pub(super) fn read_credentials(inventory: &Inventory) -> Result<Credentials, Err
 
 /// Returns the S3 credentials of the continuous backup, if it has any. Other profiles of the file stay on this machine.
 fn read_s3_profile(inventory: &Inventory) -> Result<Option<String>, Error> {
-    let follower = inventory.follower.as_ref();
-    let Some(path) = follower.and_then(|follower| follower.credentials.as_ref()) else {
+    let continuous = inventory.continuous_backup.as_ref();
+    let Some(path) = continuous.and_then(|continuous| continuous.credentials.as_ref()) else {
         return Ok(None);
     };
     let bytes = read(path, CONFIG_FILE_SIZE_BYTES_MAX)?;
@@ -223,9 +223,9 @@ pub(super) fn mount_unit(path: &str) -> String {
     }
 }
 
-/// Returns the follower's unit. With `Type=notify`, a boot would wait for the cluster and the archive.
-fn follower_service(arguments: &[String], directory: Option<&str>) -> String {
-    // If its mount is missing, the follower must not begin a new archive beneath it.
+/// Returns the backup process's unit. With `Type=notify`, a boot would wait for the cluster and the archive.
+fn backup_process_service(arguments: &[String], directory: Option<&str>) -> String {
+    // If its mount is missing, the backup process must not begin a new archive beneath it.
     let mounts = directory.map(unit_word).unwrap_or_default();
     format!(
         "[Unit]

@@ -321,12 +321,12 @@ remove_follower() {
     rm -f $follower_files $etc/s3-credentials.new
 }
 
-# Prints the status that a running follower has reported.
+# Prints the status that a running backup process has reported.
 follower_text() {
     if systemctl --quiet is-active kontiki-follower; then systemctl show --value --property StatusText kontiki-follower; fi
 }
 
-# Starts the follower. Prints its status, and then the end of its log.
+# Starts the backup process. Prints its status, and then the end of its log.
 follower_status() {
     systemctl start kontiki-follower || true
     follower_text

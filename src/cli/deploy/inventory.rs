@@ -10,7 +10,7 @@ use kontiki_engine::base::limits::CONFIG_FILE_SIZE_BYTES_MAX;
 use kontiki_node::config::{self, Config, ConfigErrors, Invocation, Value};
 use serde::Deserialize;
 
-use super::follower::Follower;
+use super::continuous_backup::ContinuousBackup;
 use super::gateways;
 use crate::terminal::read_at_most;
 
@@ -66,7 +66,7 @@ pub(super) struct Inventory {
     pub(super) root_password_file: Option<PathBuf>,
     pub(super) backup: Option<Backup>,
     #[serde(rename = "continuous-backup")]
-    pub(super) follower: Option<Follower>,
+    pub(super) continuous_backup: Option<ContinuousBackup>,
 }
 
 #[derive(Deserialize)]
@@ -136,7 +136,7 @@ pub(crate) enum Fault {
     #[error("settings of {0}: {1}")]
     Settings(String, ConfigErrors),
     #[error("continuous-backup: {0}")]
-    Follower(String),
+    ContinuousBackup(String),
     #[error("settings of {0}: {1}")]
     Gateway(String, String),
 }
@@ -147,8 +147,8 @@ impl Inventory {
         let bytes = read_at_most(file, CONFIG_FILE_SIZE_BYTES_MAX)?.ok_or(Fault::Large)?;
         let mut inventory: Inventory = config::read_yaml(&bytes).map_err(form_fault)?;
         inventory.package = path.with_file_name(&inventory.package);
-        if let Some(follower) = &mut inventory.follower
-            && let Some(file) = &mut follower.credentials
+        if let Some(continuous) = &mut inventory.continuous_backup
+            && let Some(file) = &mut continuous.credentials
         {
             *file = path.with_file_name(&file);
         }
@@ -176,9 +176,9 @@ impl Inventory {
     }
 
     /// Returns the continuous backup if this host runs it.
-    pub(super) fn follower_on(&self, host: &Host) -> Option<&Follower> {
-        let follower = self.follower.as_ref();
-        follower.filter(|follower| follower.host == host.name)
+    pub(super) fn continuous_backup_on(&self, host: &Host) -> Option<&ContinuousBackup> {
+        let continuous = self.continuous_backup.as_ref();
+        continuous.filter(|continuous| continuous.host == host.name)
     }
 
     /// Returns the command line of a member. It names no other host, so a change of the members restarts none.
@@ -252,8 +252,8 @@ impl Inventory {
                 "add a peer-address, because other members have one",
             ));
         }
-        let follower = self.follower.as_ref();
-        follower.map_or(Ok(()), |follower| follower.check(self))
+        let continuous = self.continuous_backup.as_ref();
+        continuous.map_or(Ok(()), |continuous| continuous.check(self))
     }
 
     fn check_settings(&self, host: &Host) -> Result<(), Fault> {

@@ -5,10 +5,10 @@
 //! Only `--delete-data` deletes data.
 
 mod checks;
+mod continuous_backup;
 mod describe;
 mod differences;
 mod error;
-mod follower;
 mod inventory;
 mod layout;
 mod outputs;
@@ -250,7 +250,7 @@ fn deploy(deployment: &mut Deployment, arguments: &Arguments) -> Result<(), Erro
         .cluster
         .await_write(host.expect("an inventory has a member"))?;
     if !matches!(writes, Writes::BeforeMigration | Writes::CopiedWithoutRoot) {
-        deployment.await_follower()?;
+        deployment.await_backup_process()?;
     }
     // Last, because a repeated command would now begin again.
     for state in states.iter().filter(|state| !state.host.retired) {

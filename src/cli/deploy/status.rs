@@ -112,8 +112,8 @@ fn faults_of(inventory: &Inventory, states: &[State]) -> Vec<Error> {
         if let Some(fault) = snapshot_fault(&state.report) {
             faults.push(Error::Snapshot(name(), fault));
         }
-        if inventory.follower_on(state.host).is_some() && !follows(&state.report) {
-            faults.push(Error::NoFollower(name()));
+        if inventory.continuous_backup_on(state.host).is_some() && !follows(&state.report) {
+            faults.push(Error::NoBackupProcess(name()));
         }
     }
     faults

@@ -8,9 +8,9 @@ use kontiki_client::{Retry, now};
 use super::certificates::Certificates;
 use super::checks;
 use super::cluster::{Cluster, member_at};
+use super::continuous_backup::CREDENTIALS_PATH;
 use super::error::Error;
 use super::files;
-use super::follower::CREDENTIALS_PATH;
 use super::founding;
 use super::inventory::{Host, Inventory, ROOT_PASSWORD_PATH};
 use super::logins::Logins;
@@ -24,7 +24,7 @@ use crate::terminal::output::say;
 use crate::terminal::progress;
 
 /// Interval between status checks of the continuous backup.
-const FOLLOWER_PAUSE: Duration = Duration::from_secs(1);
+const BACKUP_PROCESS_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) struct Deployment<'a> {
     pub(super) inventory: &'a Inventory,
@@ -174,7 +174,7 @@ impl Deployment<'_> {
         if self.inventory.backup.is_none() {
             calls += "remove_backup_schedule\n";
         }
-        if self.inventory.follower_on(host).is_none() {
+        if self.inventory.continuous_backup_on(host).is_none() {
             calls += "remove_follower\n";
         }
         for secret in [
@@ -212,12 +212,13 @@ impl Deployment<'_> {
     }
 
     /// Waits until the continuous backup, if there is one, follows the cluster and can be restored.
-    pub(super) fn await_follower(&self) -> Result<(), Error> {
+    pub(super) fn await_backup_process(&self) -> Result<(), Error> {
         let mut members = self.inventory.members();
-        let Some(host) = members.find(|host| self.inventory.follower_on(host).is_some()) else {
+        let Some(host) = members.find(|host| self.inventory.continuous_backup_on(host).is_some())
+        else {
             return Ok(());
         };
-        let mut retry = Retry::every(FOLLOWER_PAUSE).until(now() + self.cluster.patience);
+        let mut retry = Retry::every(BACKUP_PROCESS_PAUSE).until(now() + self.cluster.patience);
         let status = &format!("waiting for the continuous backup on {}", host.name);
         progress::show(status, || {
             loop {
@@ -226,7 +227,10 @@ impl Deployment<'_> {
                     return Ok(());
                 }
                 if !retry.wait() {
-                    return Err(Error::Follower(host.name.clone(), report.trim().into()));
+                    return Err(Error::BackupProcess(
+                        host.name.clone(),
+                        report.trim().into(),
+                    ));
                 }
             }
         })?;

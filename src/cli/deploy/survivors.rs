@@ -91,15 +91,15 @@ impl Deployment<'_> {
 
     /// Reads the continuous backup, if this host runs it.
     fn read_archive(&self, host: &Host, saved: &Report) -> Result<Option<FoundBackup>, Error> {
-        let Some(follower) = self.inventory.follower_on(host) else {
+        let Some(continuous) = self.inventory.continuous_backup_on(host) else {
             return Ok(None);
         };
         let cluster = saved.identity().map(|identity| identity.cluster);
-        let listing = self.read_backup(host, &follower.list_call(self.inventory))?;
+        let listing = self.read_backup(host, &continuous.list_call(self.inventory))?;
         let revisions =
             listing.map(|listing| outputs::archive_revisions(&listing, cluster.as_deref()));
         Ok(revisions.transpose().map(|revisions| FoundBackup {
-            place: format!("{} on {}", follower.archive, host.name),
+            place: format!("{} on {}", continuous.archive, host.name),
             revisions,
             error: Error::NewerArchive,
         }))

@@ -281,10 +281,14 @@ fn continuous_backup_is_read() {
          continuous-backup: {host: b, archive: 's3://x/y', credentials: keys, settings: {retention: 168h, debug: true}}",
     )
     .unwrap();
-    assert!(inventory.follower_on(&inventory.hosts[0]).is_none());
-    let follower = inventory.follower_on(&inventory.hosts[1]).unwrap();
-    assert_eq!(follower.credentials, Some("site/keys".into()));
-    let command = follower.arguments(&inventory).join(" ") + " ";
+    assert!(
+        inventory
+            .continuous_backup_on(&inventory.hosts[0])
+            .is_none()
+    );
+    let continuous = inventory.continuous_backup_on(&inventory.hosts[1]).unwrap();
+    assert_eq!(continuous.credentials, Some("site/keys".into()));
+    let command = continuous.arguments(&inventory).join(" ") + " ";
     for words in [
         "backup --follow s3://x/y ",
         "--endpoints=https://127.0.0.1:2379,https://127.0.0.2:2379 ",

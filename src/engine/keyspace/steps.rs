@@ -24,7 +24,7 @@ pub const SWEEP_STEPS: usize = 2;
 /// To move an allocation, beside what [`Steps::of_bytes`] says of it, or to find and replace another handle of it.
 pub const RELOCATE_STEPS: usize = 2;
 /// To copy a key into an answer, beside what [`Steps::of_bytes`] says of its value.
-pub const PACK_STEPS: usize = 2;
+pub const RESPONSE_KEY_STEPS: usize = 2;
 /// To count an interval by the numbers in the index, at both of its ends.
 pub const COUNT_STEPS: usize = 8;
 /// To put a key in its place among those sorted so far.

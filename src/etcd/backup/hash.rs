@@ -7,7 +7,7 @@ use kontiki_engine::base::LeaseId;
 use kontiki_engine::base::checksum::{crc32c, crc32c_joined};
 use kontiki_engine::keyspace::leases::StoredLease;
 use kontiki_engine::keyspace::walk::state::StateVersion;
-use kontiki_engine::keyspace::walk::version_scan::{Batch, Hashed, ScanScope};
+use kontiki_engine::keyspace::walk::version_scan::{Hashed, ScanLeg, ScanScope};
 
 use super::buckets::{self, Sink};
 use super::order::Lowest;
@@ -57,7 +57,7 @@ impl Hasher {
         self.leases.capacity() * size_of::<(LeaseId, StoredLease)>()
     }
 
-    pub fn add(&mut self, batch: &Batch) {
+    pub fn add(&mut self, batch: &ScanLeg) {
         let record = &mut self.record;
         record.clear();
         for held in &batch.changes {

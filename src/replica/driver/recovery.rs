@@ -169,12 +169,12 @@ impl Turns<'_> {
 
 /// Messages of the thread that reads and checks the segments.
 enum Walk {
-    Found(Batch),
+    Found(Pieces),
     Done(Box<Result<Result<Recovered, Refusal>, DirectoryError>>),
 }
 
 #[derive(Default)]
-struct Batch {
+struct Pieces {
     pieces: Vec<Piece>,
     size_bytes: u64,
 }
@@ -427,7 +427,7 @@ async fn replay(
 
 /// Sends the content of the log to the core, which reports the size of each batch that it has `applied`.
 fn walk(directory: &Path, recovery: Recovery, core: &Sender<Walk>, applied: &mpsc::Receiver<u64>) {
-    let (mut batch, mut unapplied_bytes) = (Batch::default(), 0);
+    let (mut batch, mut unapplied_bytes) = (Pieces::default(), 0);
     let result = read_segments(directory, recovery, &mut |piece| {
         batch.size_bytes += piece.rebuilt_bytes();
         batch.pieces.push(piece);

@@ -19,14 +19,14 @@ pub(super) struct Inbox(RefCell<Events>);
 
 #[derive(Default)]
 struct Events {
-    prompt: VecDeque<Held>,
-    ordered: VecDeque<Held>,
-    bulk: VecDeque<Held>,
+    prompt: VecDeque<QueuedEvent>,
+    ordered: VecDeque<QueuedEvent>,
+    bulk: VecDeque<QueuedEvent>,
     shard: Option<Waker>,
 }
 
 /// Event with the credit that its connection gets back when the shard takes it.
-struct Held {
+struct QueuedEvent {
     event: TransportEvent,
     credit: Option<(Rc<Credit>, usize)>,
 }
@@ -56,7 +56,7 @@ impl Inbox {
             Path::Ordered => &mut events.ordered,
             Path::Bulk => &mut events.bulk,
         };
-        queue.push_back(Held { event, credit });
+        queue.push_back(QueuedEvent { event, credit });
         if let Some(shard) = events.shard.take() {
             shard.wake();
         }
@@ -70,7 +70,7 @@ impl Inbox {
             store_waker(&mut events.shard, cx);
             return Poll::Pending;
         };
-        let Held { event, credit } = queue.pop_front().expect("not empty");
+        let QueuedEvent { event, credit } = queue.pop_front().expect("not empty");
         if let Some((credit, size_bytes)) = credit {
             credit.give_back(size_bytes);
         }

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use foldhash::quality::FixedState;
 
 use super::waiter::Room;
-use super::{Held, Share, Urgency};
+use super::{Booking, Share, Urgency};
 
 /// Groups of clients. Addresses and names whose hashes collide share a group.
 pub(super) const GROUPS: usize = 1_024;
@@ -49,9 +49,9 @@ impl Default for GroupMemory {
     }
 }
 
-impl Held {
+impl Booking {
     /// Returns this booking as that of a connection. It must be empty.
-    pub(crate) fn of(mut self, groups: Groups) -> Held {
+    pub(crate) fn of(mut self, groups: Groups) -> Booking {
         self.groups = Some(groups);
         self
     }
@@ -61,7 +61,7 @@ impl Held {
     }
 
     /// Returns an empty booking of the same client.
-    pub(crate) fn sibling(&self, share: Share) -> Held {
+    pub(crate) fn sibling(&self, share: Share) -> Booking {
         let mut held = self.budget.hold(share);
         held.groups = self.groups;
         held

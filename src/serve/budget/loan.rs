@@ -3,7 +3,7 @@
 //! Without a loan, a blocked connection is *drained*: its requests get windows, and count by the bytes that arrive. So a
 //! client that only pauses behind a proxy costs no call.
 
-use super::{Budget, Held, Share};
+use super::{Booking, Budget, Share};
 use crate::limits::EDGE_STREAM_WINDOW_BYTES_NARROW;
 
 /// Reason to reject a drained request.
@@ -18,7 +18,7 @@ pub(crate) enum Grant {
     Drain,
 }
 
-impl Held {
+impl Booking {
     /// Decides on a request of `size` bytes. This booking must be the client's in [`Share::Loans`].
     pub(crate) fn grant(&self, size: u64, drains: bool) -> Option<Grant> {
         if self.has_fair_room(size) {

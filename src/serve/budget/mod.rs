@@ -1,7 +1,7 @@
 //! Memory that clients make a member hold: its shares, their counts, and idle buffers.
 //!
 //! All cores draw on one budget. Each core counts exactly, and tells the others in steps, so that a small call touches no
-//! shared cache line for writing. [`Budget::admits`] checks a share's limit, and [`Held`] is the only way to book bytes.
+//! shared cache line for writing. [`Budget::admits`] checks a share's limit, and [`Booking`] is the only way to book bytes.
 
 pub(crate) mod fairness;
 pub(crate) mod loan;
@@ -163,8 +163,8 @@ impl Budget {
     }
 
     /// Returns an empty booking in a share.
-    pub(crate) fn hold(self: &Rc<Self>, share: Share) -> Held {
-        Held {
+    pub(crate) fn hold(self: &Rc<Self>, share: Share) -> Booking {
+        Booking {
             budget: Rc::clone(self),
             share,
             groups: None,
@@ -290,14 +290,14 @@ impl Budget {
 }
 
 /// Bytes that count towards a share until this is dropped.
-pub(crate) struct Held {
+pub(crate) struct Booking {
     budget: Rc<Budget>,
     share: Share,
     groups: Option<Groups>,
     bytes: Cell<usize>,
 }
 
-impl Held {
+impl Booking {
     pub(crate) fn bytes(&self) -> usize {
         self.bytes.get()
     }
@@ -336,7 +336,7 @@ impl Held {
     }
 }
 
-impl Drop for Held {
+impl Drop for Booking {
     fn drop(&mut self) {
         self.set(0);
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use kontiki_engine::base::Instant;
 use kontiki_runtime::io::core_clock::Sleep;
 
-use super::{Budget, Held, Share};
+use super::{Booking, Budget, Share};
 use crate::limits::{EDGE_LIGHT_BYTES_MAX, EDGE_MEMORY_RETRY};
 
 /// Wakers of waiting clients, by rank and then by arrival.
@@ -51,7 +51,7 @@ pub(crate) struct Waiter {
 }
 
 impl Waiter {
-    pub(crate) fn new(held: &Held, patience: Duration) -> Waiter {
+    pub(crate) fn new(held: &Booking, patience: Duration) -> Waiter {
         let (budget, share) = (Rc::clone(&held.budget), held.share);
         let line = &budget.lines[share as usize];
         let key = (held.rank(), line.arrivals.replace(line.arrivals.get() + 1));
@@ -67,7 +67,7 @@ impl Waiter {
     }
 
     /// Ready with true when the client is first and has room, and with false at the end of its patience.
-    pub(crate) fn poll(&mut self, held: &Held, room: Room, cx: &mut Context<'_>) -> Poll<bool> {
+    pub(crate) fn poll(&mut self, held: &Booking, room: Room, cx: &mut Context<'_>) -> Poll<bool> {
         let (line, before) = (&self.budget.lines[self.share as usize], self.key);
         line.wakers.borrow_mut().remove(&before);
         self.key.0 = match room {
@@ -109,7 +109,7 @@ impl Drop for Waiter {
     }
 }
 
-impl Held {
+impl Booking {
     /// Returns whether a request passes the line: it is small, or only heavier clients wait.
     pub(crate) fn may_pass_line(&self, size: u64) -> bool {
         let line = self.budget.lines[self.share as usize].wakers.borrow();

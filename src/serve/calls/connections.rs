@@ -9,7 +9,7 @@ use std::task::Context;
 use kontiki_runtime::io::doorbell::store_waker;
 
 use super::edge::Edge;
-use crate::budget::{Held, Share, Urgency};
+use crate::budget::{Booking, Share, Urgency};
 use crate::limits::{EDGE_CONNECTION_BYTES, EDGE_STREAMS_RESERVE_DIVISOR, EDGE_TLS_BYTES};
 use crate::observe::counters::count;
 
@@ -151,7 +151,7 @@ impl Drop for StreamPlace {
 pub(crate) struct Admission {
     edge: Rc<Edge>,
     slot: usize,
-    held: Held,
+    held: Booking,
 }
 
 impl Admission {

@@ -31,7 +31,7 @@ use super::large::Turns;
 use super::recipes::{LoginTurns, Recipes};
 use super::relay::MigrationSource;
 use super::watches::Watches;
-use crate::budget::{Budget, Held, Share};
+use crate::budget::{Booking, Budget, Share};
 use crate::limits::{EDGE_CONNECTION_HELD_BYTES_MAX, EDGE_STREAMS_MAX};
 use crate::observe::counters::EdgeCounters;
 use crate::observe::metrics::coarse::Coarse;
@@ -269,7 +269,7 @@ impl Edge {
     }
 
     /// Sets a booking if there is room. Otherwise counts a rejected request, and returns false.
-    pub(crate) fn try_hold(&self, held: &Held, bytes: usize) -> bool {
+    pub(crate) fn try_hold(&self, held: &Booking, bytes: usize) -> bool {
         let fits = held.try_set(bytes);
         if !fits {
             let reason = "HTTP requests and responses exceed their memory budget";

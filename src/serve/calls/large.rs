@@ -24,7 +24,7 @@ use kontiki_etcd::api::status::{self, Code, Status};
 use super::ask::ShardClient;
 use super::edge::Edge;
 use crate::budget::semaphore::{Permit, Semaphore};
-use crate::budget::{Held, Share};
+use crate::budget::{Booking, Share};
 use crate::limits::{
     EDGE_CURSOR_PAGES_BYTES_MAX, EDGE_LARGE_BYTES, EDGE_PAGE_RETRY, EDGE_PIECE_PAUSE,
 };
@@ -53,7 +53,7 @@ pub(crate) struct OwnTurns {
     /// Bytes for the pages of this connection. Each request for a page sets their total.
     pub(crate) pages: Rc<Semaphore>,
     /// Memory of a page that has passed the line of the core, as far as the call does not count it yet.
-    pub(crate) extra_page: Held,
+    pub(crate) extra_page: Booking,
     /// Set if the call may stop at any wait, so that it must not hold up the pace of others.
     pub(crate) may_pause: bool,
 }

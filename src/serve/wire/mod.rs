@@ -17,7 +17,7 @@ use kontiki_http2::FRAME_BYTES_MAX;
 use kontiki_runtime::io::client_stream::Duplex;
 use kontiki_runtime::io::executor::note_heavy_work;
 
-use crate::budget::{Budget, Held, Share, Urgency};
+use crate::budget::{Booking, Budget, Share, Urgency};
 use crate::limits::{
     EDGE_HEAVY_TURN_BYTES, EDGE_OUTPUT_BYTES_MAX, EDGE_READ_BUFFER_BYTES, EDGE_TLS_UNSENT_BYTES,
     EDGE_TURN_READ_BYTES_MAX,
@@ -49,7 +49,7 @@ pub(crate) struct Wire<IO> {
     has_tls: bool,
     /// Set while the socket takes no more bytes.
     is_blocked: bool,
-    held: Held,
+    held: Booking,
 }
 
 impl<IO: Duplex> Wire<IO> {

@@ -7,7 +7,7 @@ use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::raft::Role;
 use kontiki_engine::shard::event::Member;
 
-use super::replicas::{Held, Life};
+use super::replicas::{Life, LoggedEntry};
 use super::{Promise, Verdict, broken};
 use crate::cluster::Cluster;
 use crate::member::{Process, Watched};
@@ -213,8 +213,8 @@ fn voters(members: &[Member]) -> usize {
     members.iter().filter(|member| !member.is_learner).count()
 }
 
-fn held(shard: &kontiki_engine::shard::Shard, index: Index) -> Option<Held> {
-    Some(Held {
+fn held(shard: &kontiki_engine::shard::Shard, index: Index) -> Option<LoggedEntry> {
+    Some(LoggedEntry {
         index,
         term: shard.raft().log().term_at(index)?,
         digest: shard.keyspace().digest(index)?.0,

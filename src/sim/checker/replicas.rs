@@ -20,7 +20,7 @@ pub struct Life {
 
 /// Entry as one member holds it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Held {
+pub struct LoggedEntry {
     /// Where.
     pub index: Index,
     /// Term of the leader that wrote it.
@@ -150,7 +150,7 @@ impl Replicas {
     ///
     /// # Errors
     /// Another member's log differs up to an entry of the same index and term.
-    pub fn holds(&mut self, member: usize, held: Held) -> Verdict {
+    pub fn holds(&mut self, member: usize, held: LoggedEntry) -> Verdict {
         let at = place(held.index);
         if self.appended.len() <= at {
             self.appended.resize(at + 1, Vec::new());
@@ -177,7 +177,7 @@ impl Replicas {
     ///
     /// # Errors
     /// Another entry was committed there.
-    pub fn commits(&mut self, member: usize, held: Held, known_in: Term) -> Verdict {
+    pub fn commits(&mut self, member: usize, held: LoggedEntry, known_in: Term) -> Verdict {
         let at = place(held.index);
         match self.committed.get(at) {
             _ if held.index < self.first => Ok(()),

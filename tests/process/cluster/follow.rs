@@ -184,7 +184,7 @@ fn points_equal_the_source() {
     );
     ctl(&source, &[&format!("put revoked x --lease={revoked}")]);
     let follower = Follower::start(&source, &[]).expect("saved a snapshot at revision 5");
-    Follower::start(&source, &[]).expect("another follower writes to this archive");
+    Follower::start(&source, &[]).expect("another backup process writes to this archive");
     let late = grant(&source, 9_000);
     ctl(
         &source,

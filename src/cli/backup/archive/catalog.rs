@@ -1,4 +1,4 @@
-//! The objects that an archive has, by their names, and the point from which a follower resumes.
+//! The objects that an archive has, by their names, and the point from which a backup process resumes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use super::{
 use crate::changes::Position;
 use crate::changes::snapshot::V2_INDEX_FIRST;
 
-/// Segments that a resuming follower reads for the fingerprints of their revisions.
+/// Segments that a resuming backup process reads for the fingerprints of their revisions.
 const TAIL_COUNT: usize = 4;
 
 #[derive(Default)]
@@ -85,7 +85,7 @@ impl Catalog {
         }
         catalog.load_index(archive)?;
         let listed = BTreeSet::from_iter(catalog.manifests());
-        // A running follower may have written segments, a head and a snapshot since the listing.
+        // A running backup process may have written segments, a head and a snapshot since the listing.
         if is_stale || !catalog.index.snapshots.is_subset(&listed) {
             catalog.names = Catalog::list(archive)?.names;
             // A segment's check of the users counts only with an index from after it. Later snapshots are not listed.
@@ -165,7 +165,7 @@ impl Catalog {
         self.index_fault.map(|fault| fault(Name::Index))
     }
 
-    /// Returns the error of a head that cannot be read. A follower stores it before any other object of its timeline.
+    /// Returns the error of a head that cannot be read. A backup process stores it before any other object of its timeline.
     pub(super) fn head_fault(&self, timeline: i64, shard: u32) -> Option<ArchiveError> {
         let name = Name::Head { timeline, shard };
         let fault = self.require(&[name]).err();

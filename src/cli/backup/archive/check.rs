@@ -1,4 +1,4 @@
-//! A follower's check that the archive still holds its newest point. Reads an object again only if it has changed.
+//! A backup process's check that the archive still holds its newest point. Reads an object again only if it has changed.
 
 use std::collections::BTreeMap;
 

@@ -49,7 +49,7 @@ pub(crate) struct UserChange {
     pub(crate) timeline: i64,
     pub(crate) after_ms: i64,
     pub(crate) seen_ms: i64,
-    /// Version at the end of the period. `None` if it is unknown, as when the source has rejected the follower's
+    /// Version at the end of the period. `None` if it is unknown, as when the source has rejected the backup process's
     /// credentials and has run on without a backup.
     pub(crate) users: Option<Users>,
 }

@@ -68,11 +68,13 @@ pub(crate) enum ArchiveError {
     File { path: PathBuf, source: io::Error },
     #[error(transparent)]
     Bucket(#[from] BucketError),
-    #[error("another follower writes to this archive: stop it, or choose another target")]
+    #[error("another backup process writes to this archive: stop it, or choose another target")]
     Taken,
-    #[error("{} is on another file system than at the start: mount the archive, and start the follower again", .0.display())]
+    #[error("{} is on another file system than at the start: mount the archive, and start the backup process again", .0.display())]
     Unmounted(PathBuf),
-    #[error("{0}. Start the follower again, so that it reads the current S3 credentials and CAs")]
+    #[error(
+        "{0}. Start the backup process again, so that it reads the current S3 credentials and CAs"
+    )]
     StaleSecret(Box<BucketError>),
     #[error("{0} is missing")]
     Missing(Name),
@@ -114,11 +116,11 @@ impl ArchiveError {
 pub(crate) struct Manifest {
     /// End of each shard's file, and the number of its parts.
     pub(crate) shards: Vec<(Position, u32)>,
-    /// `None` if the follower was too old to watch the users. Such a follower has written no index either.
+    /// `None` if the backup process was too old to watch the users. Such a backup process has written no index either.
     pub(crate) users: Option<Users>,
     /// Id of the first of the timelines that seem to have this history. Stands in for a missing history id.
     pub(crate) lineage: Option<i64>,
-    /// `None` if the follower was too old to store v2 trees.
+    /// `None` if the backup process was too old to store v2 trees.
     pub(crate) v2_index: Option<u64>,
 }
 
@@ -280,7 +282,7 @@ impl Archive {
         file.map_err(|error| io::Error::other(file_error(&directory)(error)))
     }
 
-    /// Returns the claim that keeps other followers out, or `None` if `is_cancelled` has returned true.
+    /// Returns the claim that keeps other backup processes out, or `None` if `is_cancelled` has returned true.
     pub(crate) fn claim(
         &self,
         is_cancelled: impl Fn() -> bool,

@@ -49,7 +49,7 @@ impl<'a> Base<'a> {
         if catalog.index_fault.is_some() || catalog.snapshots().iter().any(is_later) {
             return Ok(None);
         }
-        // A follower that lags gets later users than its keys had. They must not open a value that was deleted before.
+        // A backup process that lags gets later users than its keys had. They must not open a value that was deleted before.
         let users = catalog
             .index
             .users_after(timeline, self.manifest)
@@ -109,7 +109,7 @@ impl<'a> Base<'a> {
         let mut revisions = self.read(start, *span)?.revisions.into_iter();
         let next = revisions.find(|next| next.seen_ms > checked_ms && next.number > start.revision);
         Ok(next.map_or(End::at(start.revision), |next| {
-            // A follower that catches up receives the writes of a long period at once.
+            // A backup process that catches up receives the writes of a long period at once.
             let has_lagged = next.seen_ms - next.after_ms > UNCERTAINTY_MS_MAX;
             End {
                 revision: next.number - 1,

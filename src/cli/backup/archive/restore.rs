@@ -120,7 +120,7 @@ pub(crate) enum PointError {
         revisions: String,
     },
     #[error(
-        "the follower was behind at that time, so {part} may lack the writes since {}. Pass --timeline {timeline} \
+        "the backup process was behind at that time, so {part} may lack the writes since {}. Pass --timeline {timeline} \
          {advice}",
         time_text(*since_ms)
     )]

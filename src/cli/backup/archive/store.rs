@@ -1,4 +1,4 @@
-//! The place of an archive's objects: a directory or a bucket. Also the claim that keeps a second follower out.
+//! The place of an archive's objects: a directory or a bucket. Also the claim that keeps a second backup process out.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
@@ -19,7 +19,7 @@ use crate::terminal::output::say;
 
 /// Largest object: a segment that ends with the largest revision.
 pub(super) const OBJECT_BYTES_MAX: u64 = 1 << 30;
-/// File that a follower locks, or object that it keeps changing.
+/// File that a backup process locks, or object that it keeps changing.
 pub(super) const CLAIM: &str = "follower.lock";
 /// Time between two calls of [`Claim::renew`].
 pub(crate) const RENEWAL_INTERVAL: Duration = Duration::from_secs(3);
@@ -38,7 +38,7 @@ pub(crate) type Stamp = u32;
 /// Receiver of the names of a listing. A stamp is computed on request, because a file needs a system call for it.
 pub(super) type Visitor<'a> = dyn FnMut(&str, &dyn Fn() -> Stamp) + 'a;
 
-/// Right to write to an archive. In a bucket, two followers may both hold it until their next renewals. That does no
+/// Right to write to an archive. In a bucket, two backup processes may both hold it until their next renewals. That does no
 /// harm: the name of a segment says what it has, and a restore accepts segments that overlap.
 pub(crate) enum Claim<'a> {
     Directory {
@@ -145,7 +145,9 @@ impl Store {
         let earlier = self.get(CLAIM)?;
         if let Some(other) = &earlier {
             let seconds = CLAIM_TIME.as_secs();
-            say!("the archive is claimed: waiting {seconds} s to see whether that follower runs");
+            say!(
+                "the archive is claimed: waiting {seconds} s to see whether that backup process runs"
+            );
             let mut retry = Retry::every(CLAIM_LOOK_INTERVAL).until(now() + CLAIM_TIME);
             while retry.wait() {
                 match self.get(CLAIM)? {
@@ -172,7 +174,7 @@ impl Store {
         }))
     }
 
-    /// Reads the claim before each attempt, so that a retry does not overwrite that of another follower.
+    /// Reads the claim before each attempt, so that a retry does not overwrite that of another backup process.
     fn write_claim(
         &self,
         text: &str,
@@ -192,7 +194,7 @@ impl Store {
         )
     }
 
-    /// Also removes the temporary files of a killed follower.
+    /// Also removes the temporary files of a killed backup process.
     fn claim_directory<'a>(&self, directory: &'a Path) -> Result<Claim<'a>> {
         let lock = Some(lock_directory(directory)?);
         let mut abandoned = Vec::new();
@@ -210,7 +212,7 @@ impl Store {
 }
 
 impl Claim<'_> {
-    /// An error that is not transient must end the follower.
+    /// An error that is not transient must end the backup process.
     pub(crate) fn renew(&mut self, is_cancelled: impl Fn() -> bool) -> Result<()> {
         let (store, id, renewal_count) = match self {
             Claim::Directory {
@@ -238,7 +240,7 @@ impl Claim<'_> {
         }
     }
 
-    /// Lets the next follower start at once.
+    /// Lets the next backup process start at once.
     pub(crate) fn release(self) -> Result<()> {
         match self {
             Claim::Bucket { store, id, .. }

@@ -199,7 +199,7 @@ fn user_changes() {
     assert_eq!(lacks(&index, 15), Some(change(11, 22)));
 }
 
-/// Goal: a catalog has each change of users that a follower has stored before the last listing.
+/// Goal: a catalog has each change of users that a backup process has stored before the last listing.
 #[test]
 fn changes_during_a_load_are_seen() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -231,7 +231,7 @@ fn changes_during_a_load_are_seen() {
     });
 }
 
-/// Replays segments from an empty state. Each is written by a follower that has seen the revisions in its first list.
+/// Replays segments from an empty state. Each is written by a backup process that has seen the revisions in its first list.
 fn replay(segments: &[(&[Revision], &[Revision])], goal: Goal) -> Result<Option<i64>> {
     let directory = tempfile::tempdir().expect("a directory");
     let archive = Archive {
@@ -261,7 +261,7 @@ fn replay(segments: &[(&[Revision], &[Revision])], goal: Goal) -> Result<Option<
     Ok(is_reached.then_some(position.revision))
 }
 
-/// Goal: segments of two followers may overlap. A gap, or a segment of another history, stops a replay that has to pass it.
+/// Goal: segments of two backup processes may overlap. A gap, or a segment of another history, stops a replay that has to pass it.
 #[test]
 fn replay_accepts_only_one_history() {
     let all = [2, 3, 4, 5].map(|number| put(number, "a"));

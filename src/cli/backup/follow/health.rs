@@ -1,4 +1,4 @@
-//! The proof behind a follower's metrics: a thread checks that the archive still holds the newest point.
+//! The proof behind a backup process's metrics: a thread checks that the archive still holds the newest point.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use kontiki_engine::base::Instant;
 use kontiki_etcd::api::pb::etcdserverpb::StatusRequest;
 
 use super::lane::lock;
-use super::{Follower, Timeline, Warnings, log, warn};
+use super::{BackupProcess, Timeline, Warnings, log, warn};
 use crate::backup::archive::{ArchiveError, Check};
 use crate::changes::snapshot::{CORRUPT_SOURCE, has_corrupt_alarm};
 use crate::terminal::failure::Outcome;
@@ -32,7 +32,7 @@ pub(super) enum Proof {
     Lost,
 }
 
-impl Follower<'_> {
+impl BackupProcess<'_> {
     /// Checks the archive until `is_done` returns true, and once more. Ends the timeline at a fault, so that a new snapshot is taken.
     pub(super) fn check_archive(&self, timeline: &Timeline, is_done: impl Fn() -> bool) {
         let interval = self.flags.segment_interval.min(CHECK_INTERVAL_MAX) * CHECK_INTERVAL_FACTOR;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use kontiki_client::{now, wait};
 
 use super::source::Source;
-use super::{Follower, RETRY_INTERVAL, Timeline, UNSTORED, Warnings};
+use super::{BackupProcess, RETRY_INTERVAL, Timeline, UNSTORED, Warnings};
 use crate::backup::archive::Archive;
 use crate::changes::stream::{ChangeStream, StreamError};
 use crate::changes::{Position, Revision, wall_ms};
@@ -63,7 +63,7 @@ impl Lane {
     /// Fills the queue until the timeline or the command ends. After a signal, first reads what the source has by then.
     pub(super) fn read(
         &self,
-        follower: &Follower<'_>,
+        process: &BackupProcess<'_>,
         timeline: &Timeline,
         mut source: Source,
         is_fresh: bool,
@@ -72,9 +72,9 @@ impl Lane {
         source.reload();
         let mut stream = ChangeStream::new(&source.client, start.clone(), is_fresh).with_users();
         let (mut warnings, mut stop) = (Warnings::default(), None);
-        let is_over = || timeline.end.get().is_some() || follower.fatal.get().is_some();
+        let is_over = || timeline.end.get().is_some() || process.fatal.get().is_some();
         while !is_over() {
-            if follower.is_stopping() {
+            if process.is_stopping() {
                 let (stop_ms, due) =
                     *stop.get_or_insert_with(|| (wall_ms(), now() + STOP_TIME_MAX));
                 if stream.position().current_ms > stop_ms || now() >= due {
@@ -96,13 +96,13 @@ impl Lane {
                         .get_or_init(|| format!("in shard {}, {reason}", start.shard));
                 }
                 Err(StreamError::Source(failure)) => {
-                    follower.note_failure(&mut warnings, "cannot read changes", &source, &failure);
+                    process.note_failure(&mut warnings, "cannot read changes", &source, &failure);
                     if source.reload() {
                         stream =
                             ChangeStream::new(&source.client, stream.position().clone(), false)
                                 .with_users();
                     }
-                    if !wait(RETRY_INTERVAL, || follower.is_stopping()) {
+                    if !wait(RETRY_INTERVAL, || process.is_stopping()) {
                         break;
                     }
                 }
@@ -112,19 +112,19 @@ impl Lane {
                 timeline.is_verified.store(true, SeqCst);
             }
             if has_caught_up {
-                follower.has_started.store(true, SeqCst);
-                follower.report_if_ready(timeline);
+                process.has_started.store(true, SeqCst);
+                process.report_if_ready(timeline);
             }
         }
         lock(&self.queue).is_closed = true;
     }
 
     /// Stores the queue until the reader has ended and the queue is empty.
-    pub(super) fn write(&self, follower: &Follower<'_>, timeline: &Timeline) {
+    pub(super) fn write(&self, process: &BackupProcess<'_>, timeline: &Timeline) {
         let mut head_due = now() + HEAD_INTERVAL;
         let (mut begun, mut tree_index) = (now(), timeline.trees.stored().index);
         loop {
-            let left = follower
+            let left = process
                 .flags
                 .segment_interval
                 .saturating_sub(now().since(begun));
@@ -140,23 +140,23 @@ impl Lane {
             let (revisions, current_ms, is_last) = self.take();
             let last_index = std::mem::replace(&mut tree_index, timeline.trees.stored().index);
             let has_changes = !revisions.is_empty() || tree_index != last_index;
-            let Some(end) = self.write_segment(follower, timeline, revisions, current_ms) else {
-                return follower.fail(UNSTORED);
+            let Some(end) = self.write_segment(process, timeline, revisions, current_ms) else {
+                return process.fail(UNSTORED);
             };
             // The head is also stored without progress, in case it was lost.
-            if is_last || now() >= head_due || has_changes && follower.archive.has_cheap_heads() {
-                let write = || follower.write_head(timeline, &end);
-                let is_over = || follower.is_stopping();
-                if follower
+            if is_last || now() >= head_due || has_changes && process.archive.has_cheap_heads() {
+                let write = || process.write_head(timeline, &end);
+                let is_over = || process.is_stopping();
+                if process
                     .retry("cannot store the head", is_over, write)
                     .is_none()
                 {
-                    return follower.fail(UNSTORED);
+                    return process.fail(UNSTORED);
                 }
                 head_due = now() + HEAD_INTERVAL;
             }
             *lock(&self.stored) = end;
-            follower.publish(timeline);
+            process.publish(timeline);
             if is_last {
                 return;
             }
@@ -166,7 +166,7 @@ impl Lane {
     /// Returns the end of the segment, or `None` if the command ends while the archive fails.
     fn write_segment(
         &self,
-        follower: &Follower<'_>,
+        process: &BackupProcess<'_>,
         timeline: &Timeline,
         revisions: Vec<Revision>,
         current_ms: i64,
@@ -185,12 +185,12 @@ impl Lane {
         if end != start || wall_ms() < end.current_ms {
             timeline.users.await_check();
         }
-        timeline.users.store_sent(follower, timeline.id)?;
+        timeline.users.store_sent(process, timeline.id)?;
         let checked_ms = timeline.users.checked_ms();
         let encoded = Archive::encode_segment(timeline.id, &start, revisions, checked_ms, version);
         if let Some((name, sealed)) = encoded {
-            let write = || follower.archive.write_sealed(name, &sealed);
-            follower.retry("cannot store changes", || follower.is_stopping(), write)?;
+            let write = || process.archive.write_sealed(name, &sealed);
+            process.retry("cannot store changes", || process.is_stopping(), write)?;
         }
         Some(end)
     }

@@ -1,4 +1,4 @@
-//! The metrics and the health of a follower, and the thread that serves them.
+//! The metrics and the health of a backup process, and the thread that serves them.
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::atomic::Ordering::Relaxed;
@@ -26,12 +26,12 @@ pub(super) struct Metrics {
     pub(super) has_alarm: AtomicBool,
     started_ms: i64,
     lag_ms_max: i64,
-    held: Mutex<Held>,
+    held: Mutex<Proven>,
 }
 
 /// Contents of the archive, as far as they are proved.
 #[derive(Clone)]
-struct Held {
+struct Proven {
     /// Whether a restore of the newest point is known to succeed.
     is_restorable: bool,
     /// Time of the newest snapshot.
@@ -42,9 +42,9 @@ struct Held {
     current_ms: i64,
 }
 
-impl Held {
-    fn nothing(shard_count: usize, started_ms: i64) -> Held {
-        Held {
+impl Proven {
+    fn nothing(shard_count: usize, started_ms: i64) -> Proven {
+        Proven {
             is_restorable: false,
             snapshot_ms: 0,
             revisions: vec![0; shard_count],
@@ -70,7 +70,7 @@ impl Metrics {
             has_alarm: AtomicBool::new(false),
             started_ms,
             lag_ms_max: milliseconds(LAG_MAX + 2 * segment_interval),
-            held: Mutex::new(Held::nothing(1, started_ms)),
+            held: Mutex::new(Proven::nothing(1, started_ms)),
         });
         if let Some(address) = address {
             let listener = TcpListener::bind(address)
@@ -90,7 +90,7 @@ impl Metrics {
     /// Notes the positions that a restore can reach. The source had the stored users and v2 tree at `others_ms`.
     pub(super) fn note_restorable(&self, snapshot_ms: i64, positions: &[Position], others_ms: i64) {
         let times = positions.iter().map(|at| at.current_ms);
-        *lock(&self.held) = Held {
+        *lock(&self.held) = Proven {
             is_restorable: true,
             snapshot_ms,
             revisions: positions.iter().map(|at| at.revision).collect(),
@@ -108,7 +108,7 @@ impl Metrics {
 
     pub(super) fn note_loss(&self) {
         let mut held = lock(&self.held);
-        *held = Held::nothing(held.revisions.len(), self.started_ms);
+        *held = Proven::nothing(held.revisions.len(), self.started_ms);
     }
 }
 
@@ -126,7 +126,7 @@ impl Status for Metrics {
         } else {
             return None;
         };
-        Some(format!("{fault}; the follower's log has the cause"))
+        Some(format!("{fault}; the backup process's log has the cause"))
     }
 
     fn metrics(&self) -> Vec<Family> {

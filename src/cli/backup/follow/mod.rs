@@ -2,7 +2,7 @@
 //!
 //! Each shard has a [`Lane`] with two threads. The main thread saves the snapshots, and one thread each watches the users,
 //! watches the v2 tree, and checks the archive. When the stream of any shard breaks, or the archive loses an object, the
-//! timeline ends for all shards. A new snapshot starts the next one. Once it has started, the follower retries after
+//! timeline ends for all shards. A new snapshot starts the next one. Once it has started, the backup process retries after
 //! every error, except rejected credentials.
 
 mod health;
@@ -84,7 +84,7 @@ pub(crate) struct FollowFlags {
 }
 
 /// State that all threads share.
-struct Follower<'a> {
+struct BackupProcess<'a> {
     flags: &'a FollowFlags,
     archive: &'a Archive,
     metrics: &'a Metrics,
@@ -132,14 +132,14 @@ struct Timeline {
 
 impl FollowFlags {
     pub(crate) fn run(&self, target: &Path, flags: &Flags) -> Outcome {
-        // Returns the memory of an outage to the system. Ignore errors: the follower also works without that.
+        // Returns the memory of an outage to the system. Ignore errors: the backup process also works without that.
         let _ = tikv_jemalloc_ctl::background_thread::write(true);
         let mut client = flags.client()?;
         client.settings.shard = None;
         let source = Source::new(client);
         let archive = Archive::new(target, &self.bucket).map_err(Failure::arguments)?;
         let metrics = Metrics::start(self.listen_metrics, self.segment_interval)?;
-        let follower = Follower {
+        let process = BackupProcess {
             flags: self,
             archive: &archive,
             metrics: &metrics,
@@ -154,7 +154,7 @@ impl FollowFlags {
             removal: Mutex::default(),
             fatal: OnceLock::new(),
         };
-        let claim = archive.claim(|| follower.is_stopping());
+        let claim = archive.claim(|| process.is_stopping());
         let Some(mut claim) = claim.map_err(Failure::error)? else {
             return Ok(());
         };
@@ -164,26 +164,26 @@ impl FollowFlags {
                 let mut warnings = Warnings::default();
                 while wait(RENEWAL_INTERVAL, || is_done.load(Relaxed)) {
                     match claim.renew(|| is_done.load(Relaxed)) {
-                        Err(error) if !error.is_transient() => return follower.fail(error),
+                        Err(error) if !error.is_transient() => return process.fail(error),
                         Err(error) => warnings.note(&metrics, "cannot renew the claim", error),
                         Ok(()) => {}
                     }
                 }
             });
-            follower.follow(&source);
+            process.follow(&source);
             is_done.store(true, Relaxed);
         });
         if !metrics.has_snapshot() {
-            follower.fail(NO_SNAPSHOT);
+            process.fail(NO_SNAPSHOT);
         }
         // Ignore errors: the claim then expires.
         drop(claim.release());
-        let fatal = follower.fatal.into_inner();
+        let fatal = process.fatal.into_inner();
         fatal.map_or(Ok(()), |text| Err(Failure::error(text)))
     }
 }
 
-impl Follower<'_> {
+impl BackupProcess<'_> {
     /// Runs one timeline after the other. Returns when the command has to end.
     fn follow(&self, source: &Source) -> Option<()> {
         let checked = source.check_one_cluster();
@@ -358,7 +358,7 @@ impl Follower<'_> {
         if source.rejects(failure) {
             self.is_rejected.store(true, SeqCst);
             self.fail(format!(
-                "{action}: {failure}. Start the follower with the current credentials of a user with the role root"
+                "{action}: {failure}. Start the backup process with the current credentials of a user with the role root"
             ));
         } else if failure.is_transient() || self.has_started.load(Relaxed) {
             warnings.note(self.metrics, action, failure);

@@ -12,7 +12,7 @@ use super::health::Proof;
 use super::lane::lock;
 use super::source::Source;
 use super::{
-    Follower, SNAPSHOT_PAUSE_MIN, SNAPSHOT_RETRY, Timeline, Warnings, log, milliseconds, warn,
+    BackupProcess, SNAPSHOT_PAUSE_MIN, SNAPSHOT_RETRY, Timeline, Warnings, log, milliseconds, warn,
 };
 use crate::backup::archive::{
     ArchiveError, Manifest, Name, Removal, Users, open_snapshot, revisions_text,
@@ -39,7 +39,7 @@ pub(super) struct Checked {
     pub(super) v2_index: u64,
 }
 
-impl Follower<'_> {
+impl BackupProcess<'_> {
     /// Returns when the timeline or the command ends. After a signal, first saves a changed v2 tree and changed users.
     pub(super) fn save_snapshots(
         &self,

@@ -1,6 +1,6 @@
-//! The follower's client of its source, and what happens when its secrets are replaced.
+//! The backup process's client of its source, and what happens when its secrets are replaced.
 //!
-//! Certificates are read again. A password or a token comes from the command line, so its rejection ends the follower.
+//! Certificates are read again. A password or a token comes from the command line, so its rejection ends the backup process.
 
 use kontiki_client::Client;
 use kontiki_engine::keyspace::auth::AuthError;
@@ -8,7 +8,7 @@ use kontiki_engine::keyspace::auth::AuthError;
 use crate::connect::endpoints;
 use crate::terminal::failure::{Failure, Outcome};
 
-/// Errors that say that the source does not accept the follower's credentials.
+/// Errors that say that the source does not accept the backup process's credentials.
 const REJECTIONS: [AuthError; 6] = [
     AuthError::LoginFailed,
     AuthError::NoPassword,

@@ -11,7 +11,7 @@ use kontiki_etcd::api::status::Code;
 
 use super::lane::lock;
 use super::source::Source;
-use super::{Follower, RETRY_INTERVAL, Timeline, UNSTORED, Warnings};
+use super::{BackupProcess, RETRY_INTERVAL, Timeline, UNSTORED, Warnings};
 use crate::backup::archive::{Name, TREE_BYTES_MAX, Tree, TreeMark, TreeStep};
 use crate::changes::snapshot::V2_INDEX_FIRST;
 use crate::changes::wall_ms;
@@ -21,7 +21,7 @@ use crate::terminal::failure::{Failure, Outcome};
 const BYTES_PER_SECOND: u64 = 16 << 10;
 /// Longest pause for that reason: half the lag that `/health` allows.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// Time in which the source must tell a stopping follower whether its tree has changed.
+/// Time in which the source must tell a stopping backup process whether its tree has changed.
 const LAST_CHECK_TIME_MAX: Duration = Duration::from_secs(2);
 
 pub(super) struct TreeWatch {
@@ -30,7 +30,7 @@ pub(super) struct TreeWatch {
     saved_index: Mutex<Option<u64>>,
     /// Whether a member has lacked the call for the tree.
     lacks_call: AtomicBool,
-    /// Time up to which a stopping follower wants the changes.
+    /// Time up to which a stopping backup process wants the changes.
     wanted_ms: AtomicI64,
     /// Whether a changed tree is on its way into the archive.
     is_storing: AtomicBool,
@@ -63,7 +63,7 @@ impl TreeWatch {
     /// Stores each changed tree until `is_done` returns true.
     pub(super) fn run(
         &self,
-        follower: &Follower<'_>,
+        process: &BackupProcess<'_>,
         timeline: &Timeline,
         mut source: Source,
         is_done: impl Fn() -> bool,
@@ -78,13 +78,13 @@ impl TreeWatch {
                 return;
             }
             read_ms = timeline.lanes[0].read_ms();
-            let updated = self.update(follower, timeline, &mut source.client, &is_done);
+            let updated = self.update(process, timeline, &mut source.client, &is_done);
             let has_changed = self.is_storing.swap(false, SeqCst);
             match updated {
                 Ok(size_bytes) => {
-                    follower.publish(timeline);
+                    process.publish(timeline);
                     let pause = Duration::from_secs(size_bytes / BYTES_PER_SECOND).min(PAUSE_MAX);
-                    let pause = pause.max(follower.flags.segment_interval);
+                    let pause = pause.max(process.flags.segment_interval);
                     wait(pause, || is_done() || self.is_wanted());
                 }
                 Err(failure) => {
@@ -95,7 +95,7 @@ impl TreeWatch {
                     } else {
                         RETRY_INTERVAL
                     };
-                    warnings.note(follower.metrics, "cannot read the v2 tree", failure);
+                    warnings.note(process.metrics, "cannot read the v2 tree", failure);
                     source.client.fail_over();
                     source.reload();
                     wait(pause, &is_done);
@@ -104,11 +104,11 @@ impl TreeWatch {
         }
     }
 
-    /// Waits until the changes before this call are stored, or until the follower must stop.
-    pub(super) fn await_current(&self, follower: &Follower<'_>) {
+    /// Waits until the changes before this call are stored, or until the backup process must stop.
+    pub(super) fn await_current(&self, process: &BackupProcess<'_>) {
         self.wanted_ms.store(wall_ms() + 1, SeqCst);
         wait(LAST_CHECK_TIME_MAX, || !self.is_wanted());
-        let is_over = || follower.is_stopping() || !self.is_storing.load(SeqCst);
+        let is_over = || process.is_stopping() || !self.is_storing.load(SeqCst);
         wait(Duration::MAX, || is_over() || !self.is_wanted());
     }
 
@@ -119,7 +119,7 @@ impl TreeWatch {
     /// Stores the source's tree if it has changed. Returns the stored bytes.
     fn update(
         &self,
-        follower: &Follower<'_>,
+        process: &BackupProcess<'_>,
         timeline: &Timeline,
         client: &mut Client,
         is_done: impl Fn() -> bool,
@@ -158,11 +158,11 @@ impl TreeWatch {
         let sealed = tree.seal(name);
         // As for a segment: the index must have a change of the users that protects this tree.
         timeline.users.await_check();
-        let write = || follower.archive.write_sealed(name, &sealed);
-        let is_over = || is_done() || follower.is_stopping();
-        match follower.retry("cannot store the v2 tree", is_over, write) {
+        let write = || process.archive.write_sealed(name, &sealed);
+        let is_over = || is_done() || process.is_stopping();
+        match process.retry("cannot store the v2 tree", is_over, write) {
             Some(()) => *lock(&self.stored) = TreeMark { index, current_ms },
-            None if timeline.end.get().is_none() => follower.fail(UNSTORED),
+            None if timeline.end.get().is_none() => process.fail(UNSTORED),
             None => {}
         }
         Ok(sealed.len() as u64)

@@ -2,7 +2,7 @@
 //!
 //! The streams of a Kontiki send changed users, which the index keeps for the newest point. Other sources only allow checks.
 //! A writer has the users checked before it stores a segment. A change reaches the index before that segment does. So a
-//! restore knows of the change even if the follower is killed before its next snapshot. A failed check does not
+//! restore knows of the change even if the backup process is killed before its next snapshot. A failed check does not
 //! hold a segment back. So heads and segments have the time of the last successful check, and a later point is doubtful.
 
 use std::sync::Mutex;
@@ -14,7 +14,7 @@ use kontiki_etcd::api::pb::etcdserverpb::AuthStatusRequest;
 
 use super::lane::lock;
 use super::source::Source;
-use super::{Follower, Timeline, Warnings, log, warn};
+use super::{BackupProcess, Timeline, Warnings, log, warn};
 use crate::backup::archive::{Index, UserChange, Users};
 use crate::changes::stream::StreamUsers;
 use crate::changes::wall_ms;
@@ -22,7 +22,7 @@ use crate::changes::wall_ms;
 /// Longest wait for a check. The last changes of a failed source matter more than its users.
 const CHECK_TIME_MAX: Duration = Duration::from_secs(2);
 const UNRECORDED: &str = "cannot record in the archive that users or roles have changed, so a restore has the earlier \
-                          ones. Repair the archive, and start the follower again";
+                          ones. Repair the archive, and start the backup process again";
 
 pub(super) struct UserWatch {
     state: Mutex<State>,
@@ -61,7 +61,7 @@ impl UserWatch {
     /// Serves the requests for a check until `is_done` returns true.
     pub(super) fn run(
         &self,
-        follower: &Follower<'_>,
+        process: &BackupProcess<'_>,
         timeline: &Timeline,
         mut source: Source,
         is_done: impl Fn() -> bool,
@@ -79,7 +79,7 @@ impl UserWatch {
             }
             let (request_count, begun_ms) = (lock(&self.state).request_count, wall_ms());
             let before = self.current();
-            let checked = follower.check_alarm(&mut source.client);
+            let checked = process.check_alarm(&mut source.client);
             match checked.and_then(|()| Ok(source.client.call(&AuthStatusRequest {})?)) {
                 Ok(status) => {
                     let users = Users {
@@ -87,15 +87,15 @@ impl UserWatch {
                         is_enabled: status.enabled,
                     };
                     if timeline.accepts(status.header.unwrap_or_default().cluster_id) {
-                        self.note(follower, timeline, (before, users), begun_ms);
+                        self.note(process, timeline, (before, users), begun_ms);
                     }
                 }
                 Err(failure) => {
                     let action = "cannot check the users";
                     if source.rejects(&failure) {
-                        follower.note_failure(&mut warnings, action, &source, &failure);
+                        process.note_failure(&mut warnings, action, &source, &failure);
                     } else {
-                        warnings.note(follower.metrics, action, &failure);
+                        warnings.note(process.metrics, action, &failure);
                     }
                     source.client.fail_over();
                     source.reload();
@@ -127,7 +127,7 @@ impl UserWatch {
     }
 
     /// Stores the users that were offered, if they are new. Returns `None` if the command ends while the archive fails.
-    pub(super) fn store_sent(&self, follower: &Follower<'_>, timeline: i64) -> Option<()> {
+    pub(super) fn store_sent(&self, process: &BackupProcess<'_>, timeline: i64) -> Option<()> {
         let mut stored = lock(&self.stored);
         let Some(sent) = lock(&self.state).sent.clone() else {
             return Some(());
@@ -135,7 +135,7 @@ impl UserWatch {
         let users = Some(Users::from_version(sent.version));
         if users > *stored {
             let change = (users > self.current()).then(|| self.begin_change(timeline, users));
-            store(follower, |index| {
+            store(process, |index| {
                 index.set_newest_users(timeline, &sent);
                 change
                     .into_iter()
@@ -168,15 +168,15 @@ impl UserWatch {
         *unsaved_ms = unsaved_ms.filter(|seen_ms| *seen_ms > begun_ms);
     }
 
-    /// Stores that the users have changed since the last check: to `users`, or so that the follower is locked out.
+    /// Stores that the users have changed since the last check: to `users`, or so that the backup process is locked out.
     pub(super) fn store_change(
         &self,
-        follower: &Follower<'_>,
+        process: &BackupProcess<'_>,
         timeline: i64,
         users: Option<Users>,
     ) -> Option<()> {
         let change = self.begin_change(timeline, users);
-        store(follower, |index| index.add_user_change(change))
+        store(process, |index| index.add_user_change(change))
     }
 
     fn begin_change(&self, timeline: i64, users: Option<Users>) -> UserChange {
@@ -197,7 +197,7 @@ impl UserWatch {
     /// Notes a check that has found `users`. At its begin, the users `before` were known.
     fn note(
         &self,
-        follower: &Follower<'_>,
+        process: &BackupProcess<'_>,
         timeline: &Timeline,
         (before, users): (Option<Users>, Users),
         begun_ms: i64,
@@ -206,7 +206,7 @@ impl UserWatch {
         // A stream may have sent later users meanwhile.
         if !(before..=self.current()).contains(&Some(users)) {
             if self
-                .store_change(follower, timeline.id, Some(users))
+                .store_change(process, timeline.id, Some(users))
                 .is_none()
             {
                 return;
@@ -218,14 +218,14 @@ impl UserWatch {
 }
 
 /// Changes the index. Returns `None` if the command had to end before.
-fn store(follower: &Follower<'_>, change: impl Fn(&mut Index)) -> Option<()> {
-    let write = || follower.archive.update_index(&change);
-    let is_over = || follower.is_stopping() && follower.is_late();
-    let stored = follower.retry("cannot store the index", is_over, write);
+fn store(process: &BackupProcess<'_>, change: impl Fn(&mut Index)) -> Option<()> {
+    let write = || process.archive.update_index(&change);
+    let is_over = || process.is_stopping() && process.is_late();
+    let stored = process.retry("cannot store the index", is_over, write);
     if stored.is_none() {
         // The command may already have another error.
         warn(UNRECORDED);
-        follower.fail(UNRECORDED);
+        process.fail(UNRECORDED);
     }
     stored
 }

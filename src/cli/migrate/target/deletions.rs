@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use kontiki_engine::keyspace::write::copy::{Batch, CopyError, Version};
+use kontiki_engine::keyspace::write::copy::{CopyBatch, CopyError, Version};
 
 use super::{Setback, Target, refusal};
 use crate::connect::keys::after;
@@ -32,11 +32,11 @@ impl Target {
         deleted: Vec<(Bytes, Bytes)>,
         main: i64,
     ) -> Result<bool, Setback> {
-        let batch = Batch {
+        let batch = CopyBatch {
             after: self.revision,
             versions,
             deleted,
-            ..Batch::default()
+            ..CopyBatch::default()
         };
         match self.send_batch(batch, main) {
             Err(Setback::Fatal(error)) if error.is(refusal(CopyError::Invalid)) => Ok(false),

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use kontiki_client::{Client, Request, Retry, TICK};
 use kontiki_engine::keyspace::auth::AuthError;
-use kontiki_engine::keyspace::write::copy::{Batch, CopyError, PLACEHOLDERS_MAX, Version};
+use kontiki_engine::keyspace::write::copy::{CopyBatch, CopyError, PLACEHOLDERS_MAX, Version};
 use kontiki_engine::shard::event::{MigrationRefusal, MigrationStep, Refusal};
 use kontiki_etcd::api::pb::etcdserverpb::RangeRequest;
 use kontiki_etcd::api::pb::kontiki::{MigrateRequest, MigrationRequest, MigrationResponse};
@@ -109,7 +109,7 @@ impl Target {
         self.call(&MigrateRequest { step }).map(drop)
     }
 
-    fn copy(&mut self, batch: Batch) -> Outcome {
+    fn copy(&mut self, batch: CopyBatch) -> Outcome {
         let alarm_id = self.alarm_id;
         let step = MigrationStep::Copy { batch, alarm_id };
         // `start` waits for the end of another command's cut-over.
@@ -149,9 +149,9 @@ impl Target {
 
     pub(super) fn end_leases(&mut self, ids: &[i64]) -> Outcome {
         ids.chunks(BATCH_LEASES_MAX).try_for_each(|ids| {
-            self.copy(Batch {
+            self.copy(CopyBatch {
                 ended: ids.to_vec(),
-                ..Batch::default()
+                ..CopyBatch::default()
             })
         })
     }
@@ -201,7 +201,7 @@ impl Target {
             ))
             .into());
         }
-        let batch = Batch {
+        let batch = CopyBatch {
             after: self.revision,
             versions: std::mem::take(&mut self.versions),
             deleted,
@@ -214,7 +214,7 @@ impl Target {
     }
 
     /// Sends a batch that ends with the revision `last`, as far as the cluster lacks it.
-    fn send_batch(&mut self, mut batch: Batch, last: i64) -> Result<(), Setback> {
+    fn send_batch(&mut self, mut batch: CopyBatch, last: i64) -> Result<(), Setback> {
         while let Err(error) = self.copy(batch.clone()) {
             if error.has_code(Code::ResourceExhausted) && batch.size_bytes() > BATCH_BYTES_MAX
                 || error.is(Refusal::TooLarge)

@@ -24,7 +24,7 @@ const VALUE_LINES_MAX: usize = 4;
 /// Earlier versions of each key that a batch loads. A longer list is a batch of its own.
 const OLDER_VERSIONS_MAX: usize = 4;
 
-type Batch<T> = SmallVec<T, PREFETCH_KEYS_MAX>;
+type PerKey<T> = SmallVec<T, PREFETCH_KEYS_MAX>;
 
 impl Keyspace {
     /// Prefetches the first [`PREFETCH_KEYS_MAX`] keys for writes.
@@ -51,7 +51,7 @@ impl Keyspace {
             .history
             .change(place + BATCH - 1)
             .expect("its key was found");
-        let (mut records, mut searches) = (Batch::new(), Batch::new());
+        let (mut records, mut searches) = (PerKey::new(), PerKey::new());
         for (_, versions) in &found {
             match versions.newest() {
                 newest if newest.main() <= last.main => records.push(newest),
@@ -90,28 +90,28 @@ impl Keyspace {
     }
 
     /// Returns the likely entries for the changes from `place` on, if a whole batch begins there.
-    fn prefetched_changes(&self, place: u64) -> Option<Batch<(&Key, Versions<'_>)>> {
+    fn prefetched_changes(&self, place: u64) -> Option<PerKey<(&Key, Versions<'_>)>> {
         if !place.is_multiple_of(BATCH) {
             return None;
         }
         let keys = (place..place + BATCH).map(|place| self.history.key(place));
-        let keys: Batch<_> = keys.collect::<Option<_>>()?;
+        let keys: PerKey<_> = keys.collect::<Option<_>>()?;
         keys.iter().for_each(|key| key.prefetch());
         Some(self.prefetched(keys.into_iter().map(Key::bytes)))
     }
 
     /// Returns the likely entries of the keys, with key and newest version loaded.
-    fn prefetched<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> Batch<(&Key, Versions<'_>)> {
-        let keys: Batch<_> = keys.take(PREFETCH_KEYS_MAX).collect();
+    fn prefetched<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> PerKey<(&Key, Versions<'_>)> {
+        let keys: PerKey<_> = keys.take(PREFETCH_KEYS_MAX).collect();
         // Keys in ascending order usually share their leaves.
         if keys.len() < PREFETCH_KEYS_MIN || keys.is_sorted() {
-            return Batch::new();
+            return PerKey::new();
         }
-        let leaves: Batch<_> = keys.iter().map(|key| self.keys.leaf(key)).collect();
+        let leaves: PerKey<_> = keys.iter().map(|key| self.keys.leaf(key)).collect();
         for (leaf, _) in &leaves {
             leaf.prefetch();
         }
-        let found: Batch<_> = leaves
+        let found: PerKey<_> = leaves
             .iter()
             .zip(keys)
             .filter_map(|(leaf, key)| self.keys.guess(key, *leaf))
@@ -139,7 +139,7 @@ pub(super) fn prefetch_entries(leaf: &Leaf, at: usize) {
 /// Prefetches the keys of a leaf from `at` on with their first versions and without values, if a batch begins there.
 pub(in crate::keyspace) fn prefetch_versions(leaf: &Leaf, at: usize) {
     if at.is_multiple_of(PREFETCH_KEYS_MAX) {
-        let mut lists = Batch::new();
+        let mut lists = PerKey::new();
         for (key, versions) in leaf.entries(at..leaf.len().min(at + PREFETCH_KEYS_MAX)) {
             key.prefetch();
             versions.newest().prefetch();
@@ -167,9 +167,9 @@ pub(in crate::keyspace) fn prefetch_value(record: &Record) {
 }
 
 /// Returns the lists of earlier versions, with their lengths loaded.
-fn prefetched_older<'a>(found: &[(&Key, Versions<'a>)]) -> Batch<&'a Older> {
+fn prefetched_older<'a>(found: &[(&Key, Versions<'a>)]) -> PerKey<&'a Older> {
     // Finding a list takes so many instructions that the loads would not overlap in the same loop.
-    let lists: Batch<_> = found.iter().filter_map(|(_, one)| one.older()).collect();
+    let lists: PerKey<_> = found.iter().filter_map(|(_, one)| one.older()).collect();
     for older in &lists {
         black_box(older.len());
     }

@@ -23,7 +23,7 @@ use crate::keyspace::index::span::Span;
 use crate::keyspace::index::versions::Versions;
 use crate::keyspace::reclaim::compact::Pin;
 use crate::keyspace::request::{KeyValue, RangeResponse};
-use crate::keyspace::steps::{PACK_STEPS, SORT_STEPS, Steps};
+use crate::keyspace::steps::{RESPONSE_KEY_STEPS, SORT_STEPS, Steps};
 use crate::keyspace::value::record::{Key, Record};
 
 /// Keys of a response that are still in the keyspace.
@@ -253,7 +253,7 @@ impl Page {
             let kv = self
                 .packer
                 .pack(key.bytes(), record, *parts, || versions.after(record));
-            steps.take_many(PACK_STEPS + Steps::of_bytes(kv.value.len()));
+            steps.take_many(RESPONSE_KEY_STEPS + Steps::of_bytes(kv.value.len()));
             *count -= 1;
             *size_bytes -= answer::field_size(kv.wire_size());
             self.held_bytes += kv.held_bytes();

@@ -20,7 +20,7 @@ use crate::keyspace::reclaim::compact::Pin;
 use crate::keyspace::request::{
     KeyValue, KeyspaceError, RangeRequest, RangeResponse, SortOrder, SortTarget,
 };
-use crate::keyspace::steps::{EMIT_STEPS, PACK_STEPS, SORT_STEPS, Steps};
+use crate::keyspace::steps::{EMIT_STEPS, RESPONSE_KEY_STEPS, SORT_STEPS, Steps};
 use crate::keyspace::value::packed::{Bases, Plain};
 use crate::keyspace::value::record::{Form, Key, Record};
 
@@ -493,7 +493,7 @@ impl Collector {
             match self.admit(record) {
                 Admission::Direct => {
                     if self.measured.is_none() {
-                        steps.take_many(PACK_STEPS + Steps::of_bytes(record.value_bytes()));
+                        steps.take_many(RESPONSE_KEY_STEPS + Steps::of_bytes(record.value_bytes()));
                     }
                     self.pay_expansion(record, steps);
                     self.add(key, record, || versions.after(record));

@@ -13,7 +13,7 @@ use crate::keyspace::Keyspace;
 use crate::keyspace::index::span::Span;
 use crate::keyspace::reclaim::compact::Pin;
 use crate::keyspace::revision::Revision;
-use crate::keyspace::steps::{PACK_STEPS, Steps};
+use crate::keyspace::steps::{RESPONSE_KEY_STEPS, Steps};
 
 /// Leading bytes of a key that decide its row.
 pub const USAGE_KEY_BYTES_MAX: usize = 512;
@@ -140,7 +140,7 @@ impl UsageScan {
                 return ControlFlow::Continue(());
             };
             if rows.last().is_none_or(|(name, _)| **name != *row) {
-                steps.take_many(PACK_STEPS);
+                steps.take_many(RESPONSE_KEY_STEPS);
                 rows.push((Bytes::copy_from_slice(row), Sizes::default()));
             }
             let sizes = &mut rows.last_mut().expect("the row was added").1;

@@ -21,7 +21,7 @@ use crate::keyspace::index::span::Span;
 use crate::keyspace::index::versions::Versions;
 use crate::keyspace::leases::StoredLease;
 use crate::keyspace::revision::{FIRST_MAIN, Revision};
-use crate::keyspace::steps::{PACK_STEPS, Steps};
+use crate::keyspace::steps::{RESPONSE_KEY_STEPS, Steps};
 use crate::keyspace::value::packed::HeldVersion;
 use crate::keyspace::value::record::{Key, Record};
 use crate::keyspace::{Keyspace, v2};
@@ -152,7 +152,7 @@ impl SnapshotScan {
         keyspace: &Keyspace,
         steps: &mut Steps,
     ) -> Phase {
-        steps.take_many(PACK_STEPS);
+        steps.take_many(RESPONSE_KEY_STEPS);
         let Some((id, lease)) = keyspace.leases.walk_after(open.lease_walk, last) else {
             return Phase::Keys(Span::ALL, None);
         };
@@ -250,7 +250,7 @@ impl SnapshotScan {
         for (&group, versions) in groups.take_while(|(group, _)| **group <= last_group) {
             let skipped = if group == first_group { first_index } else { 0 };
             for (index, version) in versions.iter().enumerate().skip(skipped) {
-                if !steps.take_many(PACK_STEPS) {
+                if !steps.take_many(RESPONSE_KEY_STEPS) {
                     return Phase::Retained(group, index);
                 }
                 if self.window.contains(&version.record.revision()) {

@@ -27,7 +27,7 @@ use crate::keyspace::read::cursor::CursorEnded;
 use crate::keyspace::reclaim::compact::Pin;
 use crate::keyspace::request::KeyspaceError;
 use crate::keyspace::revision::{FIRST_MAIN, Revision};
-use crate::keyspace::steps::{PACK_STEPS, Steps};
+use crate::keyspace::steps::{RESPONSE_KEY_STEPS, Steps};
 use crate::keyspace::value::packed::HeldVersion;
 use crate::keyspace::value::record::{Key, Record};
 use crate::keyspace::{Keyspace, v2};
@@ -84,7 +84,7 @@ enum Phase {
 
 /// Result of one leg.
 #[derive(Clone, Debug, Default)]
-pub struct Batch {
+pub struct ScanLeg {
     pub changes: Vec<HeldVersion>,
     pub leases: Vec<(LeaseId, StoredLease)>,
     pub kept: Vec<HeldVersion>,
@@ -102,7 +102,7 @@ pub enum ScanRequest {
 #[derive(Clone, Debug)]
 pub enum ScanResponse {
     Begun(ScanScope, Box<VersionScan>),
-    Next(Batch, Box<VersionScan>),
+    Next(ScanLeg, Box<VersionScan>),
     Snapshot(SnapshotBatch, Box<SnapshotScan>),
 }
 
@@ -111,11 +111,11 @@ pub enum ScanResponse {
 pub struct ScanJob {
     /// `None` after the leg.
     scan: Option<Box<VersionScan>>,
-    batch: Batch,
+    batch: ScanLeg,
     steps_left: Steps,
 }
 
-impl Batch {
+impl ScanLeg {
     fn hold(&mut self, key: &Key, record: &Record, versions: Versions<'_>) -> HeldVersion {
         self.size_bytes += key.bytes().len() + record.value_bytes();
         HeldVersion::of(key, record, versions)
@@ -180,7 +180,7 @@ impl VersionScan {
     }
 
     /// Works on the present phase for what is left of the slice.
-    fn advance(&mut self, keyspace: &Keyspace, batch: &mut Batch, steps: &mut Steps) {
+    fn advance(&mut self, keyspace: &Keyspace, batch: &mut ScanLeg, steps: &mut Steps) {
         self.phase = match std::mem::replace(&mut self.phase, Phase::Done) {
             Phase::Changes(place) => self.take_changes(place, keyspace, batch, steps),
             Phase::Leases(last) => {
@@ -200,7 +200,7 @@ impl VersionScan {
         &self,
         mut place: u64,
         keyspace: &Keyspace,
-        batch: &mut Batch,
+        batch: &mut ScanLeg,
         steps: &mut Steps,
     ) -> Phase {
         while let Some((revision, key)) = keyspace.history.change(place)
@@ -225,12 +225,12 @@ impl VersionScan {
         &mut self,
         mut rest: Span,
         keyspace: &Keyspace,
-        batch: &mut Batch,
+        batch: &mut ScanLeg,
         steps: &mut Steps,
     ) -> Phase {
         let mut next = None;
         keyspace.keys.scan_prefetching(&rest, |key, versions| {
-            if batch.is_full() || !steps.take_many(PACK_STEPS) {
+            if batch.is_full() || !steps.take_many(RESPONSE_KEY_STEPS) {
                 next = Some(Bytes::copy_from_slice(key.bytes()));
                 return ControlFlow::Break(());
             }
@@ -256,7 +256,7 @@ impl ScanJob {
     pub fn new(scan: Box<VersionScan>) -> ScanJob {
         ScanJob {
             scan: Some(scan),
-            batch: Batch::default(),
+            batch: ScanLeg::default(),
             steps_left: Steps::new(CURSOR_LEG_STEPS),
         }
     }
@@ -269,7 +269,7 @@ impl ScanJob {
         &mut self,
         keyspace: &Keyspace,
         steps: &mut Steps,
-    ) -> Option<Result<(Batch, Box<VersionScan>), CursorEnded>> {
+    ) -> Option<Result<(ScanLeg, Box<VersionScan>), CursorEnded>> {
         let scan = self.scan.as_mut().expect("a leg ends once");
         if let Err(ended) = keyspace.check_cursor(&scan.pin) {
             return Some(Err(ended));

@@ -5,7 +5,7 @@
 //! end at their own floor, and every entry leaves a keyspace that a checkpoint can hold.
 //!
 //! A revision may delete more keys than an entry can list. Such deletions come from ranges or from the end of a lease, and
-//! a batch may name them in the same way: see [`Batch::deleted`] and [`Version::revocation`].
+//! a batch may name them in the same way: see [`CopyBatch::deleted`] and [`Version::revocation`].
 
 use std::collections::BTreeSet;
 
@@ -87,7 +87,7 @@ impl Version {
 
 /// Contents of one entry.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
-pub struct Batch {
+pub struct CopyBatch {
     /// Revision that the head must have, if the batch changes keys.
     pub after: i64,
     /// Whole revisions, in their order. Placeholders fill the gaps of the revision at the floor.
@@ -103,7 +103,7 @@ pub struct Batch {
     pub ended: Vec<i64>,
 }
 
-impl Batch {
+impl CopyBatch {
     #[must_use]
     pub fn size_bytes(&self) -> usize {
         let versions = self.versions.iter().map(Version::size_bytes);
@@ -123,7 +123,7 @@ pub enum CopyError {
 
 impl Keyspace {
     /// Plans a batch against the head.
-    pub fn plan_copy(&self, batch: Batch) -> Result<Plan, CopyError> {
+    pub fn plan_copy(&self, batch: CopyBatch) -> Result<Plan, CopyError> {
         self.assert_free();
         let changes_keys = !(batch.versions.is_empty() && batch.deleted.is_empty());
         if changes_keys && batch.after != self.head_revision() {
@@ -215,7 +215,7 @@ impl Keyspace {
             && revocation.main == self.head_revision() + 1
             && revocation.value == checksum(keys);
         let id = lease.0;
-        // The other store may have deleted the keys alone, or may have granted the id again. Only `Batch::ended` knows.
+        // The other store may have deleted the keys alone, or may have granted the id again. Only `CopyBatch::ended` knows.
         let grant = self.lease(lease).map(|lease| Effect::GrantLease {
             id,
             ttl_seconds: lease.ttl_seconds,

@@ -44,9 +44,9 @@ type Sent = Vec<(MemberId, PeerMessage)>;
 /// Set of voters, as a test.
 type Absent<'a> = &'a dyn Fn(MemberId) -> bool;
 
-/// Held appends of all followers.
+/// HeldAppends appends of all followers.
 #[derive(Default)]
-pub(crate) struct Held {
+pub(crate) struct HeldAppends {
     followers: BTreeMap<MemberId, Follower>,
     /// Commit index at the end of the last turn.
     commit: Index,
@@ -77,7 +77,7 @@ struct HeldAppend {
     since: Instant,
 }
 
-impl Held {
+impl HeldAppends {
     /// Notes a message of a follower.
     pub(crate) fn received(&mut self, from: MemberId, message: &PeerMessage, now: Instant) {
         let is_request = matches!(message, PeerMessage::Forward { .. })

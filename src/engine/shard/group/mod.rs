@@ -18,7 +18,7 @@ pub(crate) mod transfer;
 use std::collections::BTreeSet;
 
 use self::fence::Fence;
-use self::held::Held;
+use self::held::HeldAppends;
 use self::leaderless::Leaderless;
 use self::level::AnnouncedLevels;
 use self::pace::Pace;
@@ -54,7 +54,7 @@ pub(crate) struct Group {
     pub(crate) leaderless: Leaderless,
     pub(crate) pace: Pace,
     pub(crate) traffic: Traffic,
-    held: Held,
+    held: HeldAppends,
     /// Number of changes of the members when `held` was last reset.
     held_for: u64,
     /// Number of those changes when consensus last got its timeouts and priorities.
@@ -88,7 +88,7 @@ impl Group {
             leaderless: Leaderless::default(),
             pace: Pace::default(),
             traffic: Traffic::default(),
-            held: Held::default(),
+            held: HeldAppends::default(),
             held_for: 0,
             timing_for: None,
             preference: Preference::default(),

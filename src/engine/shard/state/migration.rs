@@ -22,7 +22,7 @@ use crate::frame;
 use crate::keyspace::auth::{AuthError, AuthTable, Change};
 use crate::keyspace::revision::FIRST_MAIN;
 use crate::keyspace::steps::Steps;
-use crate::keyspace::write::copy::{Batch, CopyError};
+use crate::keyspace::write::copy::{CopyBatch, CopyError};
 use crate::shard::Shard;
 use crate::shard::event::{Refusal, Response};
 
@@ -96,7 +96,7 @@ pub enum MigrationStep {
         starts: bool,
     },
     Copy {
-        batch: Batch,
+        batch: CopyBatch,
         /// While calls are held, only the cut-over may copy. A slower command could bring back an ended lease.
         alarm_id: u64,
     },

@@ -11,7 +11,7 @@ use kontiki_engine::keyspace::request::{
 };
 use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::keyspace::walk::state::StateWalk;
-use kontiki_engine::keyspace::write::copy::{Batch, CopyError, PLACEHOLDERS_MAX, Version};
+use kontiki_engine::keyspace::write::copy::{CopyBatch, CopyError, PLACEHOLDERS_MAX, Version};
 
 use super::checkpoints::Checkpointed;
 use super::rig::{Rig, Write, archive};
@@ -100,12 +100,12 @@ fn copy_in_parts() {
             let rest = &all[all.partition_point(|version| version.main <= after)..];
             let last = rest[(random.below(900) as usize).min(rest.len() - 1)].main;
             let part = rest[..rest.partition_point(|version| version.main <= last)].to_vec();
-            let batch = Batch {
+            let batch = CopyBatch {
                 after,
                 versions: part,
                 floor: floor.min(last),
                 leases: vec![(1, 9)],
-                ..Batch::default()
+                ..CopyBatch::default()
             };
             let before = copy.keyspace.applied_index();
             let entry = archive(&copy.keyspace.plan_copy(batch).unwrap().effects);
@@ -145,11 +145,11 @@ fn copy_in_parts() {
 fn invalid_batches() {
     let check = |after, revisions: &[(i64, u32)], floor, expected: Option<CopyError>| {
         let versions = revisions.iter().map(|&(main, sub)| deletion(main, sub));
-        let batch = Batch {
+        let batch = CopyBatch {
             after,
             versions: versions.collect(),
             floor,
-            ..Batch::default()
+            ..CopyBatch::default()
         };
         let error = Keyspace::new().plan_copy(batch).err();
         assert_eq!(error, expected, "{revisions:?} with floor {floor}");
@@ -185,18 +185,18 @@ fn short_deletions() {
     // Returns the keys of the events, each with the number of its change.
     let apply = |versions: Vec<Version>, deleted: &[(&'static str, &'static str)]| {
         let mut rig = Rig::new(1);
-        let first = Batch {
+        let first = CopyBatch {
             after: 1,
             versions: vec![put(2, 0, "a", 7), put(2, 1, "b", 0), put(2, 2, "c", 7)],
             leases: vec![(7, 9)],
-            ..Batch::default()
+            ..CopyBatch::default()
         };
         let deleted = deleted.iter().map(|&(key, end)| (key.into(), end.into()));
-        let second = Batch {
+        let second = CopyBatch {
             after: 2,
             versions,
             deleted: deleted.collect(),
-            ..Batch::default()
+            ..CopyBatch::default()
         };
         for batch in [first, second] {
             let entry = archive(&rig.keyspace.plan_copy(batch).ok()?.effects);

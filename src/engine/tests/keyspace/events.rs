@@ -7,7 +7,7 @@ use kontiki_engine::keyspace::reclaim::compact::Pin;
 use kontiki_engine::keyspace::request::{DeleteRangeRequest, KeyRange, PutRequest};
 use kontiki_engine::keyspace::revision::Revision;
 use kontiki_engine::keyspace::steps::Steps;
-use kontiki_engine::keyspace::write::copy::{Batch, Version};
+use kontiki_engine::keyspace::write::copy::{CopyBatch, Version};
 
 use crate::rig::{Rig, Write, archive};
 
@@ -216,11 +216,11 @@ fn pin_shows_no_gaps_of_a_copy() {
     let mut rig = Rig::new(SLICE);
     put(&mut rig, "k");
     let pin = rig.keyspace.pin_events(3, None);
-    let batch = Batch {
+    let batch = CopyBatch {
         after: 2,
         versions: vec![Version::placeholder(9, 0)],
         floor: 9,
-        ..Batch::default()
+        ..CopyBatch::default()
     };
     let plan = rig.keyspace.plan_copy(batch).expect("a valid copy");
     rig.replay(&archive(&plan.effects));

@@ -7,7 +7,7 @@ use kontiki_engine::base::MemberId;
 use kontiki_engine::base::prng::Prng;
 use kontiki_engine::keyspace::auth::{AuthError, Change};
 use kontiki_engine::keyspace::request::RangeRequest;
-use kontiki_engine::keyspace::write::copy::{Batch, CopyError, Version};
+use kontiki_engine::keyspace::write::copy::{CopyBatch, CopyError, Version};
 use kontiki_engine::shard::event::{
     AlarmKind, AlarmRequest, Caller, LeaseRequest, LocalRequest, Migration, MigrationPhase,
     MigrationRefusal, MigrationStep, NEVER_WHOLE, ReadRequest, Refusal, Request, Response,
@@ -41,12 +41,12 @@ fn copy(after: i64, main: i64, floor: i64) -> MigrationStep {
         lease: LEASE,
         ..Version::default()
     };
-    let batch = Batch {
+    let batch = CopyBatch {
         after,
         versions: vec![version],
         floor,
         leases: vec![(LEASE, 10)],
-        ..Batch::default()
+        ..CopyBatch::default()
     };
     MigrationStep::Copy { batch, alarm_id: 0 }
 }
@@ -173,9 +173,9 @@ fn leases_wait_for_the_promotion() {
     let mut group = Group::start(3, 1 << 20);
     group.check_step(snapshot(SOURCE, 0, Vec::new()), None);
     group.check_step(copy(1, 2, 0), None);
-    let batch = Batch {
+    let batch = CopyBatch {
         ended: vec![LEASE],
-        ..Batch::default()
+        ..CopyBatch::default()
     };
     group.check_step(MigrationStep::Copy { batch, alarm_id: 0 }, None);
     group.run(15 * SECOND);

@@ -15,7 +15,7 @@ use kontiki_sim::checker::history::{History, Outcome, value_of};
 use kontiki_sim::checker::members::Members;
 use kontiki_sim::checker::model::{Change, Model};
 use kontiki_sim::checker::pledges::{Directory, Pledges, Remembered};
-use kontiki_sim::checker::replicas::{Held, Life, Replicas};
+use kontiki_sim::checker::replicas::{Life, LoggedEntry, Replicas};
 use kontiki_sim::checker::watches::Watched;
 use kontiki_sim::checker::{Promise, Verdict, Violation};
 
@@ -29,8 +29,8 @@ fn life(member: usize, life: u32) -> Life {
     Life { member, life }
 }
 
-fn held(index: u64, term: u64, digest: u64) -> Held {
-    Held {
+fn held(index: u64, term: u64, digest: u64) -> LoggedEntry {
+    LoggedEntry {
         index: Index(index),
         term: Term(term),
         digest,

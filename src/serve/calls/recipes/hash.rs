@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_lite::future::zip;
 use kontiki_engine::keyspace::request::KeyspaceError;
 use kontiki_engine::keyspace::walk::version_scan::{
-    Batch, Hashed, ScanRequest, ScanResponse, ScanScope, VersionScan,
+    Hashed, ScanLeg, ScanRequest, ScanResponse, ScanScope, VersionScan,
 };
 use kontiki_engine::shard::event::{Caller, LocalRequest, Refusal};
 use kontiki_etcd::api::maintenance;
@@ -83,7 +83,7 @@ impl Run {
         let held = self.edge.budget.hold(Share::Backups);
         held.set(sort_bytes as usize);
         let mut hasher = OffCore::new(Hasher::new(scope, sort_bytes));
-        let mut batch = Batch::default();
+        let mut batch = ScanLeg::default();
         loop {
             let is_done = scan.is_done();
             let adding = hasher.run(move |hasher| {
@@ -93,7 +93,7 @@ impl Run {
             if is_done {
                 (hasher, batch) = match adding.await? {
                     (Some(hash), _) => return Ok(hash),
-                    (None, hasher) => (hasher, Batch::default()),
+                    (None, hasher) => (hasher, ScanLeg::default()),
                 };
                 scan.repeat_kept();
                 continue;

@@ -27,7 +27,7 @@ use kontiki_etcd::backup::part::Part;
 use super::Run;
 use super::backlog::Backlog;
 use super::scan::{OffCore, on_thread};
-use crate::budget::{Held, Share};
+use crate::budget::{Booking, Share};
 use crate::calls::ask::ShardClient;
 use crate::limits::{SNAPSHOT_CONFIRMATION_TIME_MAX, SNAPSHOT_POLL_INTERVAL, SNAPSHOT_STALL_TIME};
 
@@ -39,7 +39,7 @@ struct Transfer<'a> {
     run: &'a Run,
     /// The request for the snapshot has checked the caller. A token may expire during the legs.
     client: ShardClient,
-    held: Held,
+    held: Booking,
     sort_bytes: usize,
     backlog: Backlog,
     /// Time since which messages wait for the client.

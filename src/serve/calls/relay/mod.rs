@@ -39,7 +39,7 @@ pub(super) use self::route::is_for_source;
 pub use self::source::MigrationSource;
 use super::connections::Client;
 use super::edge::Edge;
-use crate::budget::{Held, Share, Urgency};
+use crate::budget::{Booking, Share, Urgency};
 use crate::observe::audit::PassedLine;
 use crate::observe::observer::Source;
 use crate::wire::grpc::{Head, RequestFields};
@@ -69,8 +69,8 @@ pub(super) struct Relay {
     untried: Option<Vec<usize>>,
     /// Last failure of a connection to the source.
     failure: String,
-    requests: Held,
-    responses: Held,
+    requests: Booking,
+    responses: Booking,
     /// Set if a link may have got output since the last poll.
     pub(super) is_due: bool,
     timer: Option<(Instant, Task<()>)>,

@@ -43,7 +43,7 @@ use super::watches::Inbox;
 use crate::budget::fairness::{GROUP_STEP_BYTES, Groups};
 use crate::budget::semaphore::Semaphore;
 use crate::budget::stall::StallClock;
-use crate::budget::{Held, Share, Urgency};
+use crate::budget::{Booking, Share, Urgency};
 use crate::limits::{
     EDGE_CALL_BYTES, EDGE_IDLE_CALLS_MAX, EDGE_TURN_UNPACKED_BYTES_MAX, EDGE_URGENT_BYTES,
 };
@@ -100,7 +100,7 @@ pub(crate) struct Calls<S: Sink> {
     relay: Option<Box<Relay>>,
     generation: u16,
     /// Bytes counted for all calls, by [`Share`].
-    held: [Held; Share::COUNT],
+    held: [Booking; Share::COUNT],
     queues: Queues,
     windows: Windows,
     /// Bytes that small requests may take in this turn without a further check.

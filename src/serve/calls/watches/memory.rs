@@ -2,13 +2,13 @@
 
 use std::cell::Cell;
 
-use crate::budget::{Held, Share, Urgency};
+use crate::budget::{Booking, Share, Urgency};
 use crate::calls::edge::Edge;
 use crate::limits::{WATCH_CORE_BYTES_MIN, WATCH_RESERVE_DIVISOR};
 
 pub(super) struct Memory {
     /// Unread responses, room for awaited responses of the shards, and watches of closed streams.
-    pub(super) held: Held,
+    pub(super) held: Booking,
     /// Responses that connections are sending. They count these in the share themselves.
     pub(super) taken_bytes: Cell<usize>,
 }

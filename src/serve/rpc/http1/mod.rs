@@ -61,7 +61,7 @@ struct Service {
     upgraded: Cell<Option<WebSocketCall>>,
     /// Stream that follows the head of its response.
     stream: RefCell<Option<Stream>>,
-    /// Held by that stream or that call, if it may last for ever.
+    /// Booking by that stream or that call, if it may last for ever.
     stream_place: Cell<Option<StreamPlace>>,
 }
 

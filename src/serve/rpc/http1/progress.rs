@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use kontiki_engine::base::Instant;
 
-use crate::budget::Held;
+use crate::budget::Booking;
 use crate::budget::stall::{Stall, StallClock};
 use crate::limits::{
     EDGE_HTTP1_HEAD_BYTES_MAX, EDGE_HTTP1_HEADER_BYTES, EDGE_HTTP1_HEADERS_SMALL,
@@ -14,7 +14,7 @@ use crate::limits::{
 
 pub(super) struct Progress {
     /// Memory of the present request, stream or WebSocket.
-    pub(super) held: Held,
+    pub(super) held: Booking,
     /// Bytes that the library has read while it awaited a head.
     pub(super) head_bytes: Cell<usize>,
     pub(super) phase: Cell<Phase>,
@@ -51,7 +51,7 @@ pub(super) enum Phase {
 }
 
 impl Progress {
-    pub(super) fn new(held: Held) -> Progress {
+    pub(super) fn new(held: Booking) -> Progress {
         Progress {
             held,
             head_bytes: Cell::default(),

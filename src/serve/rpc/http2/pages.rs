@@ -12,7 +12,7 @@ use kontiki_http2::{Head, Reason};
 use super::backlog::Backlog;
 use super::streams::{Connection, PAGE};
 use crate::budget::stall::StallClock;
-use crate::budget::{Held, Share, Urgency};
+use crate::budget::{Booking, Share, Urgency};
 use crate::calls::connections::Client;
 use crate::calls::edge::Edge;
 use crate::calls::table::Calls;
@@ -31,7 +31,7 @@ struct PageStream {
     stall: StallClock,
     /// Received bytes for which the stream has got no new window.
     unreleased_bytes: usize,
-    held: Held,
+    held: Booking,
 }
 
 enum State {

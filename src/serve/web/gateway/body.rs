@@ -15,7 +15,7 @@ use super::body_size_bytes_max;
 use crate::budget::fairness::Groups;
 use crate::budget::loan::{DRAIN_FULL, Grant};
 use crate::budget::waiter::Waiter;
-use crate::budget::{Held, Share};
+use crate::budget::{Booking, Share};
 use crate::calls::edge::Edge;
 use crate::limits::{EDGE_LIGHT_BYTES_MAX, EDGE_LOAN_DELAY, GATEWAY_CALL_BYTES};
 
@@ -28,11 +28,11 @@ pub(crate) struct RequestBody {
     edge: Rc<Edge>,
     address: Option<SocketAddr>,
     /// Memory of the body and its call. Zero until there is room.
-    held: Held,
+    held: Booking,
     /// Memory of a body that is received before its turn.
-    loan: Held,
+    loan: Booking,
     /// Bytes that have arrived beyond both.
-    unbooked: Held,
+    unbooked: Booking,
     waiter: Option<Waiter>,
     /// Set once the client may send the body before its turn.
     has_window: bool,
@@ -158,7 +158,7 @@ impl RequestBody {
     }
 
     /// Returns the bytes or the reason of their rejection, and their share of the budget.
-    pub(crate) fn into_parts(self) -> (Result<Vec<u8>, Status>, Held) {
+    pub(crate) fn into_parts(self) -> (Result<Vec<u8>, Status>, Booking) {
         (self.bytes, self.held)
     }
 

@@ -15,7 +15,7 @@ use kontiki_etcd::api::status::{self, Code, Status};
 use kontiki_runtime::io::core_clock::Sleep;
 
 use crate::budget::fairness::Groups;
-use crate::budget::{Held, Share};
+use crate::budget::{Booking, Share};
 use crate::calls::connections::Client;
 use crate::calls::edge::Edge;
 use crate::calls::table::{Calls, Sink};
@@ -70,13 +70,13 @@ pub(super) struct Exchange {
     /// Complete messages. No step runs while one waits.
     messages: VecDeque<Bytes>,
     /// Memory of the call, with a response without values.
-    call: Held,
+    call: Booking,
     /// Set for a stream that counts as part of its connection. It books `call` only while it has a response.
     is_quiet: bool,
     /// Memory of the present response to a read, until the next one is asked for.
-    held: Held,
+    held: Booking,
     /// Memory of a large response to a write.
-    held_after_write: Held,
+    held_after_write: Booking,
 }
 
 impl Exchange {

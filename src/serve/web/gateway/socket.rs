@@ -19,7 +19,7 @@ use tungstenite::{Error, Message};
 
 use super::body_size_bytes_max;
 use crate::budget::stall::StallClock;
-use crate::budget::{Held, Share};
+use crate::budget::{Booking, Share};
 use crate::calls::edge::Edge;
 use crate::limits::{EDGE_OUTPUT_BYTES_MAX, EDGE_TICK_MS};
 use crate::wire::Wire;
@@ -47,7 +47,7 @@ pub(super) struct Socket<'a, IO> {
     frames: WebSocketContext,
     input: Input,
     /// Memory of an incomplete message.
-    held: Held,
+    held: Booking,
     /// Begin of its wait for memory.
     waits_since: Option<Instant>,
     upload: StallClock,
@@ -90,14 +90,14 @@ impl Input {
         self.message_bytes.saturating_sub(self.payload_bytes)
     }
 
-    fn exceeds(&self, held: &Held) -> bool {
+    fn exceeds(&self, held: &Booking) -> bool {
         self.message_bytes > held.bytes().max(READ_BYTES) as u64
     }
 }
 
 impl<'a, IO: Duplex> Socket<'a, IO> {
     /// Takes over a wire after the upgrade. `held` is an empty booking for requests.
-    pub(super) fn new(edge: &Rc<Edge>, wire: &'a mut Wire<IO>, held: Held) -> Self {
+    pub(super) fn new(edge: &Rc<Edge>, wire: &'a mut Wire<IO>, held: Booking) -> Self {
         let size_max = usize::try_from(body_size_bytes_max(edge)).ok();
         let config = WebSocketConfig::default()
             .read_buffer_size(READ_BYTES)
@@ -116,7 +116,7 @@ impl<'a, IO: Duplex> Socket<'a, IO> {
     }
 
     /// Returns the next message of the client, text or binary, with its memory. Dropping the future loses no bytes.
-    pub(super) async fn receive(&mut self) -> Result<(Bytes, Held), End> {
+    pub(super) async fn receive(&mut self) -> Result<(Bytes, Booking), End> {
         loop {
             let received = poll_fn(|cx| {
                 let before = self.input.received_bytes();
@@ -268,7 +268,7 @@ struct Stream<'a, 'b, IO> {
     wire: &'a mut Wire<IO>,
     cx: &'a mut Context<'b>,
     input: &'a mut Input,
-    held: &'a Held,
+    held: &'a Booking,
 }
 
 impl<IO: Duplex> Read for Stream<'_, '_, IO> {

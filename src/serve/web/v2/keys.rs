@@ -15,7 +15,7 @@ use kontiki_etcd::api::v2::{self, Code, Failure, KeysCall, KeysRequest, Listing}
 
 use super::Call;
 use crate::budget::fairness::Groups;
-use crate::budget::{Held, Share};
+use crate::budget::{Booking, Share};
 use crate::calls::edge::Edge;
 use crate::limits::{EDGE_CALL_BYTES, EDGE_TICK_MS, V2_WAIT_PAUSE};
 use crate::web::gateway::{CONVERTING, Pieces, RequestBody, convert};
@@ -242,7 +242,7 @@ fn listed_bytes(node: &Node, is_recursive: bool) -> u64 {
 struct Sending {
     rest: Option<Listing>,
     /// Memory of the listing, which keeps its version of the tree alive.
-    held: Held,
+    held: Booking,
 }
 
 impl Sending {
@@ -267,7 +267,7 @@ struct Wait {
     call: Call,
     read: Read,
     is_stream: bool,
-    held: Held,
+    held: Booking,
     /// Memory without events.
     own_bytes: usize,
 }
@@ -339,7 +339,7 @@ fn count(kind: usize, reply: &store::Reply) {
 }
 
 /// Returns a page whose memory counts until its client has read it. `None` if there is no room.
-fn whole(edge: &Rc<Edge>, mut page: Page, held: Held) -> Option<Reply> {
+fn whole(edge: &Rc<Edge>, mut page: Page, held: Booking) -> Option<Reply> {
     let size_bytes = page.body.len();
     if size_bytes as u64 <= EDGE_CALL_BYTES {
         return Some(page.into());

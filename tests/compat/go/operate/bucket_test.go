@@ -136,7 +136,7 @@ func TestBucket(t *testing.T) {
 	}
 	follower := inBackground(t, kind.Binary, append(follow, "--listen-metrics", metrics)...)
 	follower.await(t, "saved a snapshot")
-	inBackground(t, kind.Binary, follow...).await(t, "another follower writes to this archive")
+	inBackground(t, kind.Binary, follow...).await(t, "another backup process writes to this archive")
 
 	for i := range 50 {
 		member.Must(client.Put(ctx, fmt.Sprint("app/", i%20), fmt.Sprint(i)))
@@ -211,5 +211,5 @@ func TestBucket(t *testing.T) {
 	s3.create(t, "/backups/two/"+part)
 	follower.await(t, part+" is damaged")
 	s3.rejectsKeys.Store(true)
-	follower.await(t, "Start the follower again")
+	follower.await(t, "Start the backup process again")
 }

@@ -154,7 +154,7 @@ func TestFollowEtcd(t *testing.T) {
 			member.Must(client.RoleAdd(ctx, "reader"))
 			follower.await(t, fmt.Sprint("saved a snapshot at revision ", want.Header.Revision+1))
 			member.Must(client.UserChangePassword(ctx, "root", "other"))
-			follower.await(t, "Start the follower with the current credentials")
+			follower.await(t, "Start the backup process with the current credentials")
 
 			saved := filepath.Join(t.TempDir(), "saved")
 			prints(t, "saved the point", kontiki, "restore", archive, "--save", saved, "--to-revision", fmt.Sprint(want.Header.Revision))

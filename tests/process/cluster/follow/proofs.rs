@@ -140,7 +140,7 @@ fn a_follower_notices_losses() {
         follower = follower.expect(&format!("saved a snapshot at revision {revision}"));
     }
     let second = Follower::start(&source, &[]).failure();
-    assert!(second.contains("another follower"), "{second}");
+    assert!(second.contains("another backup process"), "{second}");
     follower.stop();
     assert_eq!(everything(&restored(&source, "")), everything(&source));
 }

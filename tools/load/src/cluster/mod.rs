@@ -17,7 +17,7 @@ pub use kontiki_harness::cluster::{ClusterStatus, MemberStatus};
 pub(crate) use program::usual_kontiki;
 pub use program::{Kind, Program};
 pub use start::{ClusterOptions, Placement, Servers, Settings, Timing};
-pub use throttle::{Held, SyncThrottle};
+pub use throttle::{SyncThrottle, Throttled};
 
 use std::io;
 use std::time::Duration;

@@ -51,13 +51,13 @@ pub struct SyncThrottle {
 /// Process in a [`SyncThrottle`].
 #[derive(Debug)]
 #[must_use = "it stays slow until it is released"]
-pub struct Held {
+pub struct Throttled {
     pid: u32,
     /// Original group of the process.
     home: PathBuf,
 }
 
-impl Held {
+impl Throttled {
     /// Returns the process to its original group.
     pub fn release(self) -> Result<(), String> {
         fs::write(self.home.join(PROCESSES), self.pid.to_string()).map_err(system(HOLDING))
@@ -98,10 +98,10 @@ impl SyncThrottle {
     }
 
     /// Moves a process with all its threads into the group.
-    pub fn hold(&self, pid: u32) -> Result<Held, String> {
+    pub fn hold(&self, pid: u32) -> Result<Throttled, String> {
         let home = group_of(pid).map_err(system(HOLDING))?;
         fs::write(self.group.join(PROCESSES), pid.to_string()).map_err(system(HOLDING))?;
-        Ok(Held { pid, home })
+        Ok(Throttled { pid, home })
     }
 
     fn limit(&self, device: &str, per_second: u64) -> Result<(), String> {

@@ -77,7 +77,7 @@ impl Drop for TestServer {
 struct State {
     manner: Manner,
     revision: Cell<i64>,
-    /// Held by the current put of a slow server.
+    /// Throttled by the current put of a slow server.
     turn: tokio::sync::Mutex<()>,
     gone: tokio::sync::Notify,
 }

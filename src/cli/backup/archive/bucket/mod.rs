@@ -33,7 +33,7 @@ use crate::terminal::output::print_error;
 /// Validity of a signature.
 const SIGNATURE_TIME: Duration = Duration::from_mins(15);
 const RETRY: Retry = Retry::every(TICK).growing(2, Duration::from_secs(2));
-/// Time from the first failure of a request to its last retry. Kubernetes gives a follower 30 s to stop.
+/// Time from the first failure of a request to its last retry. Kubernetes gives a backup process 30 s to stop.
 pub(super) const RETRY_TIME_MAX: Duration = Duration::from_secs(20);
 /// Time for which a request is retried without a warning.
 const WARNING_DELAY: Duration = Duration::from_secs(1);

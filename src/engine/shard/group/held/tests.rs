@@ -47,21 +47,21 @@ fn indexes(sent: &Sent) -> Vec<u64> {
 }
 
 /// Returns what leaves.
-fn pass(held: &mut Held, message: PeerMessage, now: Instant) -> Vec<u64> {
+fn pass(held: &mut HeldAppends, message: PeerMessage, now: Instant) -> Vec<u64> {
     let mut sent = Vec::new();
     held.pass((TO, message), now, |_| true, &mut sent);
     indexes(&sent)
 }
 
 /// Returns what leaves, and the deadline of the rest.
-fn release(held: &mut Held, commit: u64, now: Instant) -> (Vec<u64>, Option<Instant>) {
+fn release(held: &mut HeldAppends, commit: u64, now: Instant) -> (Vec<u64>, Option<Instant>) {
     let mut sent = Vec::new();
     let due = held.release(Index(commit), now, |_| true, &mut sent);
     (indexes(&sent), due)
 }
 
-fn holding_notice() -> Held {
-    let mut held = Held::default();
+fn holding_notice() -> HeldAppends {
+    let mut held = HeldAppends::default();
     let sent = [NOTICE, 1, NOTICE].map(|index| pass(&mut held, append(index, 0), NOW));
     assert_eq!(sent, [vec![NOTICE], vec![1], vec![]]);
     let due = Some(NOW + NOTICE_HOLD_MAX);
@@ -70,8 +70,8 @@ fn holding_notice() -> Held {
 }
 
 /// Holds the entries 2 and 3.
-fn holding_batch() -> Held {
-    let mut held = Held::default();
+fn holding_batch() -> HeldAppends {
+    let mut held = HeldAppends::default();
     assert_eq!(pass(&mut held, append(1, 1), NOW), [1]);
     release(&mut held, 1, NOW);
     let sent = [2, 3].map(|index| pass(&mut held, append(index, 1), NOW));
@@ -120,7 +120,7 @@ fn clients_do_not_wait() {
 /// Goal: the follower that made the last commit's majority stays prompt after a slower one has caught up.
 #[test]
 fn faster_follower_is_not_spare() {
-    let mut held = Held::default();
+    let mut held = HeldAppends::default();
     pass(&mut held, append(1, 1), NOW);
     held.release(Index(1), NOW, |_| false, &mut Vec::new());
     release(&mut held, 1, NOW);

@@ -15,12 +15,12 @@ pub(super) const CREDENTIALS_PATH: &str = "/etc/kontiki/s3-credentials";
 const DATA_PATH: &str = "/var/lib/kontiki/data";
 /// Start of the paths of data that a member has set aside.
 const OLD_DATA_PREFIX: &str = "/var/lib/kontiki/data-until-";
-/// Flags whose secrets would be readable in the unit. The follower logs in with its certificate.
+/// Flags whose secrets would be readable in the unit. The backup process logs in with its certificate.
 const LOGIN_FLAGS: [&str; 3] = ["user", "password", "auth-jwt-token"];
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Follower {
+pub(super) struct ContinuousBackup {
     /// Name of the host that runs it.
     pub(super) host: String,
     /// `s3://BUCKET/PREFIX`, or a directory of that host.
@@ -32,8 +32,8 @@ pub(super) struct Follower {
     settings: BTreeMap<String, String>,
 }
 
-impl Follower {
-    /// Returns the arguments of the program. They name all members, so that the follower can fail over.
+impl ContinuousBackup {
+    /// Returns the arguments of the program. They name all members, so that the backup process can fail over.
     pub(super) fn arguments(&self, inventory: &Inventory) -> Vec<String> {
         let mut settings = self.settings.clone();
         settings.extend(self.fixed_settings(inventory));
@@ -57,7 +57,7 @@ impl Follower {
     }
 
     pub(super) fn check(&self, inventory: &Inventory) -> Result<(), Fault> {
-        let invalid = |reason: &str| Err(Fault::Follower(reason.into()));
+        let invalid = |reason: &str| Err(Fault::ContinuousBackup(reason.into()));
         if !inventory.members().any(|host| host.name == self.host) {
             return invalid("`host` must name a host that is not retired");
         }
