@@ -38,5 +38,5 @@ pub use self::member::local_cluster;
 /// Runs the command that the arguments of this process name.
 pub fn run() -> std::process::ExitCode {
     let words = std::env::args_os().skip(1).collect();
-    command::run(etcd_names::Program::current(), words)
+    terminal::output::check_output(command::run(etcd_names::Program::current(), words))
 }

@@ -594,3 +594,20 @@ fn default_data_directory_of_etcd() {
     check(&["--name=b"], "b.kontiki");
     check(&["--name=c", "--initial-cluster-token=c.kontiki"], "c.etcd");
 }
+
+/// Goal: a command whose output is lost does not report success.
+#[test]
+fn output_to_a_full_disk() {
+    let full = std::fs::File::create("/dev/full").expect("a device");
+    let mut command = crate::cluster::group::client_command();
+    let output = command
+        .arg("manual")
+        .stdout(full)
+        .output()
+        .expect("it runs");
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        !output.status.success() && said.contains("cannot write the output"),
+        "{said}"
+    );
+}

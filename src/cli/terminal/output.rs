@@ -3,11 +3,15 @@
 use std::fmt::Display;
 use std::io::{self, Write as _};
 use std::process::ExitCode;
+use std::sync::OnceLock;
 
 use kontiki_node::config::EXIT_SETTINGS;
 use kontiki_runtime::io::systemd;
 
 use crate::terminal::progress;
+
+/// First error that has lost a part of the output.
+static LOSS: OnceLock<io::Error> = OnceLock::new();
 
 /// Value of `--write-out`.
 #[derive(Clone, Copy, PartialEq, clap::ValueEnum)]
@@ -29,10 +33,25 @@ macro_rules! say {
 }
 pub(crate) use say;
 
-/// Prints to standard output. Ignores errors, because a reader such as `head` may close early.
+/// Prints to standard output. After an error the work continues, and [`check_output`] reports it.
 pub(crate) fn print(text: &str) -> ExitCode {
-    let _ = progress::LINE.suspend(|| io::stdout().write_all(text.as_bytes()));
+    if let Err(error) = progress::LINE.suspend(|| io::stdout().write_all(text.as_bytes()))
+        // A reader such as `head` may close early.
+        && error.kind() != io::ErrorKind::BrokenPipe
+    {
+        LOSS.get_or_init(|| error);
+    }
     ExitCode::SUCCESS
+}
+
+/// Returns the exit code of a command, or a failure if it has succeeded without its output.
+pub(crate) fn check_output(code: ExitCode) -> ExitCode {
+    match LOSS.get() {
+        Some(error) if code == ExitCode::SUCCESS => fail(format!(
+            "the command has ended, but cannot write the output: {error}"
+        )),
+        _ => code,
+    }
 }
 
 /// Prints a line to standard error. Ignores errors: a full or closed log must not end a backup or a cut-over.
