@@ -389,6 +389,9 @@ fn half_a_frame() {
     on_new_thread(|| async {
         let mut config = config(A);
         config.frame_timeout = Duration::from_millis(50);
+        // No ping may precede the end of a connection.
+        config.ping_interval = Duration::from_hours(1);
+        config.silence_max = 10 * config.ping_interval;
         let mut a = Node::start_with(config, "127.0.0.1:0".parse().expect("an address"));
         a.transport
             .set_peers(&[B, C].map(|peer| (peer, vec!["http://127.0.0.1:1".into()])));
@@ -409,8 +412,6 @@ fn half_a_frame() {
             let closed = beside(move || {
                 let mut socket = connect(address, HandMade::from(C, A));
                 socket.write_all(&half).expect("sent");
-                // On a busy machine, a ping comes first.
-                let _ = socket.read_to_end(&mut Vec::new());
                 is_closed(&mut socket)
             });
             assert!(closed.await);
