@@ -56,7 +56,7 @@ pub(crate) fn install_hooks() {
     // Where all memory gets huge pages, the header of each arena would take 2 MiB.
     let had_huge_pages = transparent_huge_pages_are_disabled() == Ok(false)
         && disable_transparent_huge_pages(true).is_ok();
-    create_oversize_arena();
+    heap::create_oversize_arena();
     for arena in 0..arenas::narenas::read().expect("a control of jemalloc") {
         let name = format!("arena.{arena}.extent_hooks\0");
         // The first write creates the arena. Other hooks than the default would request huge pages for its header.
@@ -70,16 +70,6 @@ pub(crate) fn install_hooks() {
         // Ignores errors: only speed depends on it.
         let _ = disable_transparent_huge_pages(false);
     }
-}
-
-/// Creates the last arena, which serves the largest allocations. Only such an allocation creates it.
-fn create_oversize_arena() {
-    // SAFETY: the option is a `size_t`.
-    let threshold_bytes: usize = unsafe { raw::read(b"opt.oversize_threshold\0") }.unwrap_or(0);
-    std::hint::black_box(Vec::<u8>::with_capacity(threshold_bytes));
-    // jemalloc has no background thread yet, so it has set this arena to purge at each free. That would block a core.
-    // This call restores the default delay.
-    heap::release_free_pages();
 }
 
 /// Maps memory that is writable at once. Under `vm.overcommit_memory=2`, jemalloc would map each part again at its first

@@ -21,7 +21,8 @@ use tikv_jemalloc_ctl::{Access, stats};
 use super::background::spawn_background;
 pub use super::heap_controls::thread_turnover_bytes;
 use super::heap_controls::{
-    DEFAULT_DECAY_MS, DIRTY_PAGES, PAGE_BYTES, THREAD_ARENA, THREAD_HAS_CACHE, set_decay_ms,
+    DEFAULT_DECAY_MS, DIRTY_PAGES, OVERSIZE_BYTES, PAGE_BYTES, THREAD_ARENA, THREAD_HAS_CACHE,
+    set_decay_ms,
 };
 
 /// Largest huge page that the limits below and the slack of the memory budget have room for.
@@ -145,6 +146,15 @@ pub fn release_free_pages() {
         // A delay of zero purges at once. Ignores errors: an arena that was never used has no settings.
         let _ = [0, delay].map(|delay| set_decay_ms(arena, delay));
     }
+}
+
+/// Creates the last arena, which serves the largest allocations. Only such an allocation creates it.
+pub fn create_oversize_arena() {
+    let threshold_bytes = OVERSIZE_BYTES.read().unwrap_or(0);
+    std::hint::black_box(Vec::<u8>::with_capacity(threshold_bytes));
+    // jemalloc has no background thread yet, so it has set this arena to purge at each free. That would block a core.
+    // This call restores the default delay.
+    release_free_pages();
 }
 
 /// Runs `work` while the arena of the largest allocations returns freed pages at once: small allocations cannot reuse them.

@@ -21,6 +21,8 @@ pub(super) const DIRTY_PAGES: Name<usize> = unsafe { control(c"stats.arenas.4096
 pub(super) const PAGE_BYTES: Name<usize> = unsafe { control(c"arenas.page") };
 // SAFETY: an `ssize_t` that cannot be written.
 pub(super) const DEFAULT_DECAY_MS: Name<isize> = unsafe { control(c"opt.dirty_decay_ms") };
+// SAFETY: a `size_t` that cannot be written.
+pub(super) const OVERSIZE_BYTES: Name<usize> = unsafe { control(c"opt.oversize_threshold") };
 // SAFETY: a `bool` of the calling thread.
 pub(super) const THREAD_HAS_CACHE: Name<bool> = unsafe { control(c"thread.tcache.enabled") };
 // SAFETY: an `unsigned` of the calling thread. jemalloc refuses a number that is too high.
