@@ -2,6 +2,7 @@
 //!
 //! These prefixes may be secret: `names` decides which of them the file shows.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::BuildHasher as _;
 
@@ -113,10 +114,18 @@ impl Sizes {
 
 /// Returns the size of `value` with zstd at level 1, given that the reader has `base`.
 fn compressed_bytes(value: &[u8], base: &[u8]) -> f64 {
-    let (mut context, mut out) = (
-        CCtx::create(),
-        Vec::with_capacity(compress_bound(value.len())),
-    );
+    thread_local! {
+        static CONTEXT: RefCell<CCtx<'static>> = RefCell::new(CCtx::create());
+    }
+    match base {
+        [] => CONTEXT.with_borrow_mut(|context| compress(context, value, &[])),
+        // A context cannot outlive its base.
+        _ => compress(&mut CCtx::create(), value, base),
+    }
+}
+
+fn compress<'a>(context: &mut CCtx<'a>, value: &[u8], base: &'a [u8]) -> f64 {
+    let mut out = Vec::with_capacity(compress_bound(value.len()));
     // The defaults lose sight of a large base.
     let log = (value.len() + base.len()).max(1 << 10).ilog2() + 1;
     let size = [
