@@ -440,6 +440,19 @@ impl ChangeStream {
             }
             return Ok(true);
         }
+        if self.is_ended_by(&response, watch)? {
+            return Ok(false);
+        }
+        self.add_changes(watch, response, received_ms)
+            .map(|()| true)
+    }
+
+    /// Returns whether the source has ended the watch so that a new one can continue. Fails if none can.
+    fn is_ended_by(
+        &mut self,
+        response: &WatchResponse,
+        watch: &Watch,
+    ) -> Result<bool, StreamError> {
         if response.compact_revision > self.position.revision.saturating_add(1) {
             let (first, last) = (self.position.revision + 1, response.compact_revision - 1);
             return Err(Break::Compacted { first, last }.into());
@@ -449,16 +462,26 @@ impl ChangeStream {
         }
         if response.compact_revision > self.floor {
             self.floor = response.compact_revision;
-            return Ok(false);
+            return Ok(true);
         }
         // After `auth enable`, the users are sent only to a watch that was created with a login.
         if watch.users.is_some() && self.watcher.needs_login(&response.cancel_reason) {
             self.is_fresh = false;
-            return Ok(false);
+            return Ok(true);
         }
         if response.canceled {
             return Err(self.cancellation(&response.cancel_reason).into());
         }
+        Ok(false)
+    }
+
+    /// Takes the events or the users of a response.
+    fn add_changes(
+        &mut self,
+        watch: &mut Watch,
+        response: WatchResponse,
+        received_ms: i64,
+    ) -> Result<(), StreamError> {
         let header = response.header.unwrap_or_default();
         if header.cluster_id != self.position.cluster {
             return Err(Break::OtherCluster(header.cluster_id).into());
@@ -471,7 +494,7 @@ impl ChangeStream {
                 rows: Bytes::copy_from_slice(&users.value),
                 sent_at: (self.position.shard, header.revision),
             });
-            return Ok(true);
+            return Ok(());
         }
         if let Some(last) = last_revision(&response) {
             (watch.stall_ticks, watch.received_ms) = (0, received_ms);
@@ -497,7 +520,7 @@ impl ChangeStream {
         if watch.size_bytes > REVISION_BYTES_MAX && !watch.has_whole_revision() {
             return Err(Break::TooLarge(watch.changes[0].mod_revision).into());
         }
-        Ok(true)
+        Ok(())
     }
 
     /// Returns the number of batches that should follow a whole response, which ends at the revision `last`.
