@@ -11,10 +11,10 @@ use kontiki_engine::keyspace::walk::snapshot_scan::SnapshotScan;
 use kontiki_engine::keyspace::walk::state::{StateBuilder, StateVersion, StateWalk};
 use kontiki_engine::shard::Thresholds;
 
-use crate::checkpoints::{CLUSTER, Checkpointed, SHARD};
-use crate::differences::{Trio, put, random};
-use crate::packing::{assert_same, commit, document, forms, pack_all};
-use crate::rig::{Rig, Write};
+use crate::keyspace::checkpoints::{CLUSTER, Checkpointed, SHARD};
+use crate::keyspace::differences::{Trio, put, random};
+use crate::keyspace::packing::{assert_same, commit, document, forms, pack_all};
+use crate::keyspace::rig::{Rig, Write};
 
 const SIZE: usize = 4_000;
 

@@ -11,7 +11,7 @@ use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::keyspace::write::apply::ApplyJob;
 use kontiki_engine::keyspace::write::effects::Effect;
 
-use crate::rig::{Rig, Write, archive, effects};
+use crate::keyspace::rig::{Rig, Write, archive, effects};
 
 /// A leader, a follower of its entries, and a leader that logs whole values.
 pub(crate) struct Trio {

@@ -9,7 +9,7 @@ use kontiki_engine::keyspace::revision::Revision;
 use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::keyspace::write::copy::{CopyBatch, Version};
 
-use crate::rig::{Rig, Write, archive};
+use crate::keyspace::rig::{Rig, Write, archive};
 
 const SLICE: usize = 16;
 const PAGE_BYTES: usize = 16 << 10;

@@ -10,10 +10,10 @@ use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::keyspace::walk::state::{StateBuilder, StateError, StateVersion, StateWalk};
 use kontiki_engine::keyspace::{Form, Keyspace};
 
-use crate::checkpoints::Checkpointed;
-use crate::cursors::leg;
-use crate::differences::{Trio, deletion, put, random, txn};
-use crate::rig::{Rig, Write};
+use crate::keyspace::checkpoints::Checkpointed;
+use crate::keyspace::cursors::leg;
+use crate::keyspace::differences::{Trio, deletion, put, random, txn};
+use crate::keyspace::rig::{Rig, Write};
 
 /// Returns a version of a document that also compresses alone.
 pub(crate) fn document(size: usize, edit: usize) -> Vec<u8> {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use kontiki_engine::base::{Index, MemberId, Term};
 use kontiki_engine::raft::{Output, Round, majority_size};
 
-use crate::member::{Disk, Entry, Member};
+use crate::raft::member::{Disk, Entry, Member};
 
 /// Everything seen so far.
 #[derive(Default)]

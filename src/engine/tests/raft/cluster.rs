@@ -6,8 +6,8 @@ use std::time::Duration;
 use kontiki_engine::base::{Index, Instant, MemberId};
 use kontiki_engine::raft::{Membership, Output, Raft};
 
-use crate::checker::Checker;
-use crate::member::{Disk, Doing, Member, Options, Packet, Payload};
+use crate::raft::checker::Checker;
+use crate::raft::member::{Disk, Doing, Member, Options, Packet, Payload};
 
 /// Something on its way.
 #[derive(Clone, Debug)]

@@ -10,8 +10,8 @@ use kontiki_engine::base::prng::Prng;
 use kontiki_engine::base::{Instant, MemberId};
 use kontiki_engine::raft::{Membership, majority_size};
 
-use crate::cluster::{Cluster, Flight, known_disk};
-use crate::member::{ELECTION_TIMEOUT, Member, Options, Payload};
+use crate::raft::cluster::{Cluster, Flight, known_disk};
+use crate::raft::member::{ELECTION_TIMEOUT, Member, Options, Payload};
 
 // Spans in election timeouts.
 /// Longest time until all voters miss a leader: it steps down after one timeout, and its followers wait another.

@@ -13,9 +13,9 @@ use kontiki_engine::raft::{
     Change, Membership, ProgressState, ReadMode, Rebuild, Role, Windows, majority_size,
 };
 
-use crate::checker::Counts;
-use crate::cluster::{Cluster, Flight, known_disk};
-use crate::member::{Disk, ELECTION_TIMEOUT, ENTRY_SIZE_BYTES, Options, Packet, Payload};
+use crate::raft::checker::Counts;
+use crate::raft::cluster::{Cluster, Flight, known_disk};
+use crate::raft::member::{Disk, ELECTION_TIMEOUT, ENTRY_SIZE_BYTES, Options, Packet, Payload};
 
 const SEEDS: u64 = 3_000;
 const STEPS: u64 = 1_500;

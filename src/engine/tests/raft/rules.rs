@@ -10,8 +10,8 @@ use kontiki_engine::raft::{
     Output, Position, Raft, ReadMode, Rebuild, Role, Standing, VoteRequest, Windows,
 };
 
-use crate::cluster::{Cluster, known_disk};
-use crate::member::{Disk, Entry, Options, Payload};
+use crate::raft::cluster::{Cluster, known_disk};
+use crate::raft::member::{Disk, Entry, Options, Payload};
 
 const LONG: Duration = Duration::from_secs(10);
 

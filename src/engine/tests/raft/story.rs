@@ -27,8 +27,8 @@ use kontiki_engine::raft::{
     AppendResult, Body, Change, Membership, Message, Output, Position, ReadMode, Rebuild, Standing,
 };
 
-use crate::cluster::{Cluster, known_disk};
-use crate::member::{
+use crate::raft::cluster::{Cluster, known_disk};
+use crate::raft::member::{
     Disk, Doing, ELECTION_TIMEOUT, Entry, HEARTBEAT_INTERVAL, Options, Packet, Payload,
 };
 

@@ -1,11 +1,11 @@
 //! The stories in `tests/raft/*.txt`: what follows each command is what the members say to it.
 //!
-//! `REWRITE=1 cargo test --test raft transcripts` writes them anew; a person reads the difference.
+//! `REWRITE=1 cargo test --test engine transcripts` writes them anew; a person reads the difference.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::story::Story;
+use crate::raft::story::Story;
 
 /// Everything but the answers, and the answers anew.
 fn retell(text: &str) -> String {

@@ -16,8 +16,8 @@ use kontiki_engine::shard::event::{
     Caller, ChangesRequest, LeaseRequest, LocalRequest, Refusal, Request, Response,
 };
 
-use crate::driver::{Disk, Driver, put, settings};
-use crate::group::Group;
+use crate::shard::driver::{Disk, Driver, put, settings};
+use crate::shard::group::Group;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -216,7 +216,7 @@ fn grant_of_a_deposed_leader_is_undone() {
     group.cut_off.insert(old);
     group.ask(old, grant("one", Access::Read, "b", "").into());
     // A grant whose client still waits would go to the next leader.
-    group.run(crate::driver::PATIENCE + SECOND);
+    group.run(crate::shard::driver::PATIENCE + SECOND);
     assert_ne!(at_head(&group), before);
     assert_eq!(
         group.error_of(old, &user("ann"), get("b", true)),
@@ -264,7 +264,7 @@ fn watch_at_a_member_that_has_just_started() {
         from: i64::MAX,
         from_sub: 0,
         bytes_max: 0,
-        range: crate::driver::everything(),
+        range: crate::shard::driver::everything(),
         with_previous: false,
         pin: None,
     };

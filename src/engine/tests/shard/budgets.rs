@@ -9,10 +9,10 @@ use kontiki_engine::shard::event::{
     WriteRequest,
 };
 
-use crate::cluster::{Cluster, assert_renewed, renewal};
-use crate::driver::{Disk, Driver, everything, put, random_value};
-use crate::group::settings_of;
-use crate::resumption::suspend_and_resume;
+use crate::shard::cluster::{Cluster, assert_renewed, renewal};
+use crate::shard::driver::{Disk, Driver, everything, put, random_value};
+use crate::shard::group::settings_of;
+use crate::shard::resumption::suspend_and_resume;
 
 const SMALL: u64 = 500_000;
 const LARGE: u64 = 1_500_000;

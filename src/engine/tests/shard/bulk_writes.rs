@@ -5,8 +5,8 @@ use std::sync::Arc;
 use kontiki_engine::keyspace::request::DeleteRangeRequest;
 use kontiki_engine::shard::event::{ClientRequest, Event, Response};
 
-use crate::driver::{Driver, PATIENCE, everything, put};
-use crate::group::Group;
+use crate::shard::driver::{Driver, PATIENCE, everything, put};
+use crate::shard::group::Group;
 
 const COUNT: usize = 150;
 
@@ -56,7 +56,7 @@ fn abandoned_writes_undo_no_deletion() {
 /// Goal: a stop completes the writes that wait for their turn.
 #[test]
 fn stop_completes_waiting_writes() {
-    let mut driver = crate::fresh();
+    let mut driver = crate::shard::fresh();
     let _tokens = burst(&mut driver);
     driver.hand_in(Event::Stop);
     driver.settle();

@@ -11,8 +11,8 @@ use kontiki_engine::shard::event::{
     LeaseRequest, LeaseResponse, MembershipRequest, PeerMessage, Refusal, Request, Response,
 };
 
-use crate::driver::{Disk, Driver, everything, put};
-use crate::group::{Group, settings_of};
+use crate::shard::driver::{Disk, Driver, everything, put};
+use crate::shard::group::{Group, settings_of};
 
 type Loses = dyn FnMut(MemberId, MemberId, &mut PeerMessage) -> bool;
 type Delay = dyn Fn(MemberId, &PeerMessage) -> u64;

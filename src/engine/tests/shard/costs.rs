@@ -20,8 +20,8 @@ use kontiki_engine::shard::event::{
 use kontiki_engine::shard::feed::{Feed, KeyPosition};
 use kontiki_engine::shard::size::answer_bytes;
 
-use crate::driver::{Disk, Driver, settings};
-use crate::fresh;
+use crate::shard::driver::{Disk, Driver, settings};
+use crate::shard::fresh;
 
 /// `--max-write-keys` in these tests.
 const KEYS_MAX: usize = 5_000;

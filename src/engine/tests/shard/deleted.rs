@@ -9,10 +9,10 @@ use kontiki_engine::shard::event::{
     AuthQuery, Caller, EndReason, LeaseRequest, MembershipRequest, Refusal,
 };
 
-use crate::auth::users;
-use crate::cluster::get;
-use crate::driver::{Driver, everything, put};
-use crate::group::Group;
+use crate::shard::auth::users;
+use crate::shard::cluster::get;
+use crate::shard::driver::{Driver, everything, put};
+use crate::shard::group::Group;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -23,7 +23,7 @@ fn delete_files(driver: &mut Driver) {
 /// Goal: a single member refuses puts and deletions without an alarm, expires no lease, and still serves reads.
 #[test]
 fn single_member() {
-    let mut driver = crate::fresh();
+    let mut driver = crate::shard::fresh();
     driver.call(put("k", "v")).1.expect("a put");
     let (id, ttl_seconds) = (LeaseId(1), 2);
     let grant = LeaseRequest::Grant { id, ttl_seconds };

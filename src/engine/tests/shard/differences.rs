@@ -11,8 +11,8 @@ use kontiki_engine::shard::event::{
     DivergenceOutcome, EndReason, Notice, PeerMessage, Request, Response,
 };
 
-use crate::driver::{Disk, Driver, put, settings};
-use crate::group::Group;
+use crate::shard::driver::{Disk, Driver, put, settings};
+use crate::shard::group::Group;
 
 /// Below the size from which writes wait for their turn.
 const VALUE_BYTES: usize = 16_000;

@@ -12,9 +12,9 @@ use kontiki_engine::shard::event::{
     Event, LocalRequest, PeerMessage, Refusal, Request, Response, WriteRequest,
 };
 
-use crate::driver::put;
-use crate::group::Group;
-use crate::install;
+use crate::shard::driver::put;
+use crate::shard::group::Group;
+use crate::shard::install;
 
 /// Below the time that a client waits.
 const FAILOVER: Duration = Duration::from_secs(4);
@@ -322,7 +322,7 @@ fn a_checkpoint_overtakes_a_forward() {
 fn a_deposed_leader_retries_its_own_writes() {
     let (mut group, old, through) = start_with_key(3);
     group.cut_off.insert(old);
-    let requests = vec![put("k", "1"), put("k", "2"), crate::never_true()];
+    let requests = vec![put("k", "1"), put("k", "2"), crate::shard::never_true()];
     let writes = group.member(old).ask(requests);
     group.run(Duration::from_secs(3));
     assert_ne!(group.leader(), old);

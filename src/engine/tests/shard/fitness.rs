@@ -7,10 +7,10 @@ use kontiki_engine::keyspace::auth::Change;
 use kontiki_engine::raft::Body;
 use kontiki_engine::shard::event::{Event, LeaseRequest, Notice, PeerMessage, Request};
 
-use crate::driver::put;
-use crate::failover::has_entries;
-use crate::group::Group;
-use crate::prefixes::{Groups, grant, leased};
+use crate::shard::driver::put;
+use crate::shard::failover::has_entries;
+use crate::shard::group::Group;
+use crate::shard::prefixes::{Groups, grant, leased};
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 

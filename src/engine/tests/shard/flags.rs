@@ -6,8 +6,8 @@ use kontiki_engine::base::MemberId;
 use kontiki_engine::raft::{Body, ReadMode};
 use kontiki_engine::shard::event::{DivergenceOutcome, EndReason, MembershipRequest, PeerMessage};
 
-use crate::cluster::{Cluster, get};
-use crate::driver::put;
+use crate::shard::cluster::{Cluster, get};
+use crate::shard::driver::put;
 
 /// Starts three members with one election timeout, and restarts the followers with another.
 fn with_timeouts(leader_ms: u64, followers_ms: u64) -> (Cluster, MemberId, Vec<MemberId>) {

@@ -18,8 +18,8 @@ use kontiki_engine::shard::event::{
     Response, WriteRequest,
 };
 
-use crate::driver::{Driver, PATIENCE, everything, forwarded, put};
-use crate::group::{Group, pair};
+use crate::shard::driver::{Driver, PATIENCE, everything, forwarded, put};
+use crate::shard::group::{Group, pair};
 
 const MIB: usize = 1 << 20;
 

@@ -13,8 +13,8 @@ use kontiki_engine::shard::event::{
     AlarmRequest, Event, KnownMembers, Member, PeerMessage, ReadRequest, Refusal, Request, Response,
 };
 
-use crate::driver::{Disk, Driver, PATIENCE, put, settings};
-use crate::never_true;
+use crate::shard::driver::{Disk, Driver, PATIENCE, put, settings};
+use crate::shard::never_true;
 
 /// Members of a group, and those that are cut off from all others.
 #[derive(Default)]
@@ -174,7 +174,7 @@ impl Group {
 
     pub(crate) fn contents(&mut self, id: MemberId) -> Vec<(Bytes, Bytes)> {
         let range = Request::from(kontiki_engine::keyspace::request::RangeRequest {
-            range: crate::driver::everything(),
+            range: crate::shard::driver::everything(),
             ..Default::default()
         });
         match self.call(id, range) {

@@ -4,9 +4,9 @@ use kontiki_engine::base::limits::{HEAP_LASTING_TIME, MIB};
 use kontiki_engine::shard::event::{LocalRequest, Request};
 use kontiki_engine::shard::{HeapEffects, HeapUsage};
 
-use crate::cluster::{Cluster, assert_renewed, renewal};
-use crate::driver::{Disk, Driver, put, random_value, settings};
-use crate::group::Group;
+use crate::shard::cluster::{Cluster, assert_renewed, renewal};
+use crate::shard::driver::{Disk, Driver, put, random_value, settings};
+use crate::shard::group::Group;
 
 /// Returns a member with a budget of 1,600 MiB, so that holes of 100 MiB are its limit.
 fn started() -> Driver {

@@ -9,8 +9,8 @@ use kontiki_engine::frame::Records;
 use kontiki_engine::raft::{Body, Message};
 use kontiki_engine::shard::event::{Event, PeerMessage};
 
-use crate::driver::{put, random_value};
-use crate::group::Group;
+use crate::shard::driver::{put, random_value};
+use crate::shard::group::Group;
 
 /// Messages with entries that the members of a group were sent.
 #[derive(Default)]

@@ -15,8 +15,8 @@ use kontiki_engine::shard::event::{
     WriteRequest,
 };
 
-use crate::driver::{Driver, SEGMENT_SIZE_BYTES, everything, put, random_value};
-use crate::group::Group;
+use crate::shard::driver::{Driver, SEGMENT_SIZE_BYTES, everything, put, random_value};
+use crate::shard::group::Group;
 
 pub(crate) const LIMITS: CheckpointLimits = CheckpointLimits {
     payload_bytes_min: 200_000,

@@ -11,8 +11,8 @@ use kontiki_engine::shard::event::{
     WriteRequest,
 };
 
-use crate::driver::{Disk, Driver, everything, put, settings};
-use crate::group::{Group, settings_of};
+use crate::shard::driver::{Disk, Driver, everything, put, settings};
+use crate::shard::group::{Group, settings_of};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// Time to live of the leases here.

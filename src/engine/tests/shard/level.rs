@@ -11,8 +11,8 @@ use kontiki_engine::shard::FirstState;
 use kontiki_engine::shard::checkpoints::CheckpointLimits;
 use kontiki_engine::shard::event::{DowngradeRequest, MembershipRequest, Request, WriteRequest};
 
-use crate::driver::{Disk, Driver, put, settings};
-use crate::group::{Group, settings_of};
+use crate::shard::driver::{Disk, Driver, put, settings};
+use crate::shard::group::{Group, settings_of};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// Level of a later build. This build reads no entry with it, so only the head of the leader shows it.

@@ -11,8 +11,8 @@ use kontiki_engine::shard::event::{
     PeerMessage, ReadRequest, Refusal, Request, Response,
 };
 
-use crate::driver::{Disk, Driver, forwarded, put};
-use crate::group::{Group, settings_of};
+use crate::shard::driver::{Disk, Driver, forwarded, put};
+use crate::shard::group::{Group, settings_of};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -472,7 +472,7 @@ fn who_is_asked_is_removed() {
 /// Goal: a change that waits while a write is applied in slices does not come between that and its answer.
 #[test]
 fn change_beside_a_long_write() {
-    let mut driver = Driver::start(Disk::default(), crate::driver::settings());
+    let mut driver = Driver::start(Disk::default(), crate::shard::driver::settings());
     let put = |number: usize| {
         RequestOp::Put(PutRequest {
             key: format!("k{number}").into(),

@@ -9,7 +9,7 @@ use kontiki_engine::shard::event::{
     AlarmKind, Notice, ReadRequest, Refusal, Request, Response, WriteRequest,
 };
 
-use crate::driver::{Disk, Driver, everything, put, random_value, settings};
+use crate::shard::driver::{Disk, Driver, everything, put, random_value, settings};
 
 const BUDGET_BYTES: u64 = 1_000_000;
 /// Keys with values of 10 KB, so that one version of each fills 40 % of the budget.

@@ -14,9 +14,9 @@ use kontiki_engine::shard::event::{
     WriteRequest,
 };
 
-use crate::auth::signed;
-use crate::driver::{Driver, everything, put};
-use crate::group::{Group, pair};
+use crate::shard::auth::signed;
+use crate::shard::driver::{Driver, everything, put};
+use crate::shard::group::{Group, pair};
 
 const SECOND: Duration = Duration::from_secs(1);
 const SOURCE: u64 = 77;
@@ -156,7 +156,7 @@ fn phases() {
 fn own_data_is_kept() {
     let mut group = Group::start(3, 1 << 20);
     let (leader, start) = (group.leader(), snapshot(SOURCE, 0, Vec::new()));
-    for change in crate::auth::users() {
+    for change in crate::shard::auth::users() {
         group.call(leader, change.into()).unwrap();
     }
     for member in group.members.values_mut() {

@@ -11,10 +11,10 @@ use kontiki_engine::shard::event::{
     MembershipRequest, PeerMessage, ReadRequest, Request,
 };
 
-use crate::cluster::{Cluster, adapted, assert_renewed, get, renewal};
-use crate::driver::{everything, put, random_value};
-use crate::failover::has_entries;
-use crate::members::add;
+use crate::shard::cluster::{Cluster, adapted, assert_renewed, get, renewal};
+use crate::shard::driver::{everything, put, random_value};
+use crate::shard::failover::has_entries;
+use crate::shard::members::add;
 
 fn ids(cluster: &Cluster) -> Vec<MemberId> {
     cluster.group.members.keys().copied().collect()

@@ -8,11 +8,11 @@ use kontiki_engine::shard::event::{
     AlarmRequest, Event, LocalRequest, PeerMessage, Refusal, Response,
 };
 
-use crate::cluster::{Cluster, assert_renewed, renewal};
-use crate::driver::{Driver, put};
-use crate::failover::has_entries;
-use crate::never_true;
-use crate::resumption::suspend_and_resume;
+use crate::shard::cluster::{Cluster, assert_renewed, renewal};
+use crate::shard::driver::{Driver, put};
+use crate::shard::failover::has_entries;
+use crate::shard::never_true;
+use crate::shard::resumption::suspend_and_resume;
 
 fn start() -> (Cluster, MemberId, MemberId) {
     let cluster = Cluster::start(3, |_| {});

@@ -5,8 +5,8 @@ use std::time::Duration;
 use kontiki_engine::base::MemberId;
 use kontiki_engine::keyspace::steps::Steps;
 
-use crate::driver::put;
-use crate::group::Group;
+use crate::shard::driver::put;
+use crate::shard::group::Group;
 
 /// Puts that reach the leader in each tenth of a second, unless so many still wait.
 const PUTS: usize = 1_000;

@@ -13,10 +13,10 @@ use kontiki_engine::shard::event::{
 };
 use kontiki_engine::shard::{Prefixes, Settings};
 
-use crate::auth::signed;
-use crate::driver::{Disk, Driver, put, settings};
-use crate::group::{Group, settings_of};
-use crate::members::add;
+use crate::shard::auth::signed;
+use crate::shard::driver::{Disk, Driver, put, settings};
+use crate::shard::group::{Group, settings_of};
+use crate::shard::members::add;
 
 const ROOT: usize = 0;
 const PREFIX: usize = 1;

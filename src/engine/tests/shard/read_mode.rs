@@ -7,8 +7,8 @@ use kontiki_engine::keyspace::request::RangeRequest;
 use kontiki_engine::raft::ReadMode;
 use kontiki_engine::shard::event::{LocalRequest, MembershipRequest, Request, Response};
 
-use crate::driver::{Driver, everything, put};
-use crate::group::Group;
+use crate::shard::driver::{Driver, everything, put};
+use crate::shard::group::Group;
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -9,8 +9,8 @@ use kontiki_engine::keyspace::request::{
 use kontiki_engine::keyspace::write::txn::WriteLimit;
 use kontiki_engine::shard::event::{ReadRequest, Refusal, Request, Response};
 
-use crate::driver::{Driver, everything, put, random_value};
-use crate::snapshots::{compact, measure, start};
+use crate::shard::driver::{Driver, everything, put, random_value};
+use crate::shard::snapshots::{compact, measure, start};
 
 const VALUE_BYTES: usize = 20_000;
 const KEYS: usize = 100;

@@ -15,8 +15,8 @@ use kontiki_engine::shard::checkpoints::CheckpointLimits;
 use kontiki_engine::shard::event::{Answer, Event, Request, Response, WriteRequest};
 use kontiki_engine::shard::{AutoCompaction, Settings};
 
-use crate::driver::{Disk, Driver, everything, put, settings};
-use crate::group::Group;
+use crate::shard::driver::{Disk, Driver, everything, put, settings};
+use crate::shard::group::Group;
 
 const KEY_BYTES: u64 = 8;
 /// Versions that are written from where a compaction is evaluated until its floor is followed: those of a few turns.

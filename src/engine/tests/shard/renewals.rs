@@ -8,9 +8,9 @@ use kontiki_engine::shard::event::{
     LeaseRequest, LeaseResponse, PeerMessage, Refusal, Request, Response, WriteRequest,
 };
 
-use crate::cluster::{Cluster, assert_renewed, renewal};
-use crate::driver::put;
-use crate::failover::has_entries;
+use crate::shard::cluster::{Cluster, assert_renewed, renewal};
+use crate::shard::driver::put;
+use crate::shard::failover::has_entries;
 
 fn renewal_of(ids: &[i64]) -> Request {
     LeaseRequest::KeepAlive(ids.iter().copied().map(LeaseId).collect()).into()

@@ -9,9 +9,9 @@ use kontiki_engine::keyspace::request::{
 };
 use kontiki_engine::shard::event::{PeerMessage, Request, Response, WriteRequest};
 
-use crate::cluster::Cluster;
-use crate::driver::{everything, put};
-use crate::failover::has_entries;
+use crate::shard::cluster::Cluster;
+use crate::shard::driver::{everything, put};
+use crate::shard::failover::has_entries;
 
 /// Returns a transaction that reads all keys. It also writes if the key `k` has this version, and otherwise deletes `new`.
 fn txn(version: i64) -> Request {

@@ -8,10 +8,10 @@ use kontiki_engine::shard::event::{
     LeaseRequest, LocalRequest, MembershipRefusal, MembershipRequest, PeerMessage, Refusal,
 };
 
-use crate::cluster::{Cluster, assert_renewed, renewal};
-use crate::driver::put;
-use crate::failover::has_entries;
-use crate::members::add;
+use crate::shard::cluster::{Cluster, assert_renewed, renewal};
+use crate::shard::driver::put;
+use crate::shard::failover::has_entries;
+use crate::shard::members::add;
 
 /// The lowest id, which would come last among equal logs.
 const LEADER: MemberId = MemberId(1);

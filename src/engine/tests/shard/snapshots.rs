@@ -14,9 +14,9 @@ use kontiki_engine::shard::event::{
 };
 use kontiki_engine::shard::{HeapUsage, Prefixes, Settings};
 
-use crate::driver::{Disk, Driver, put, random_value, settings};
-use crate::group::Group;
-use crate::install::{LIMITS, TIGHT_LIMITS, far_behind_with, installs};
+use crate::shard::driver::{Disk, Driver, put, random_value, settings};
+use crate::shard::group::Group;
+use crate::shard::install::{LIMITS, TIGHT_LIMITS, far_behind_with, installs};
 
 const LIMIT_BYTES: u64 = 1_000_000;
 /// A hundredth of the limit, with key and overhead.

@@ -9,8 +9,8 @@ use kontiki_engine::shard::event::{
     Alarm, AlarmKind, AlarmRequest, Event, Notice, Refusal, Response, WriteRequest,
 };
 
-use crate::driver::{Disk, Driver, everything, put, random_value, settings};
-use crate::group::Group;
+use crate::shard::driver::{Disk, Driver, everything, put, random_value, settings};
+use crate::shard::group::Group;
 
 /// Size of the values: a dozen fills a segment.
 const VALUE_BYTES: usize = 20_000;

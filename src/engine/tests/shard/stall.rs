@@ -6,8 +6,8 @@ use kontiki_engine::base::MemberId;
 use kontiki_engine::raft::StepDown;
 use kontiki_engine::shard::event::{Event, Notice};
 
-use crate::driver::put;
-use crate::group::{Group, pair};
+use crate::shard::driver::put;
+use crate::shard::group::{Group, pair};
 
 /// Lets time pass while a client writes through one member without waiting for responses.
 fn run_writing(group: &mut Group, through: MemberId, span: Duration) {

@@ -7,8 +7,8 @@ use kontiki_engine::base::{MemberId, Term};
 use kontiki_engine::raft::ReadMode;
 use kontiki_engine::shard::event::{Event, LocalRequest, MembershipRequest, Refusal};
 
-use crate::cluster::{Cluster, adapted, fixed};
-use crate::driver::{Driver, put};
+use crate::shard::cluster::{Cluster, adapted, fixed};
+use crate::shard::driver::{Driver, put};
 
 /// Goal: a silent leader is replaced after one timeout and a few round trips, in one term.
 #[test]

@@ -4,7 +4,7 @@ use kontiki_engine::base::{Index, Term};
 use kontiki_engine::wal::damage::{Cause, ContentError};
 use kontiki_engine::wal::{Checkpoint, HardState, Outcome};
 
-use crate::disk::{Disk, Found, identity, recover_after, resume};
+use crate::wal::disk::{Disk, Found, identity, recover_after, resume};
 
 /// The checkpoint's last entry.
 const BASE_TERM: Term = Term(4);

@@ -8,7 +8,7 @@ use kontiki_engine::wal::{
     StageError,
 };
 
-use crate::disk::{Disk, Value, identity, recover, resume};
+use crate::wal::disk::{Disk, Value, identity, recover, resume};
 
 fn value(size: usize) -> Value {
     Value {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use kontiki_engine::wal::Outcome;
 use kontiki_engine::wal::damage::Evidence;
 
-use crate::disk::{Disk, Entry, Found, Placed, recover};
+use crate::wal::disk::{Disk, Entry, Found, Placed, recover};
 
 /// Bytes behind the cut: zeros, or an earlier life of the file.
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -9,7 +9,7 @@ use kontiki_engine::wal::{
     SegmentSequence,
 };
 
-use crate::disk::{Disk, identity, recover, recover_after, recover_as, resume};
+use crate::wal::disk::{Disk, identity, recover, recover_after, recover_as, resume};
 
 type Files = BTreeMap<u64, Vec<u8>>;
 

@@ -1,6 +1,6 @@
 //! The bytes of a segment are frozen: a file of format version 1 must read the same for ever.
 //!
-//! `KONTIKI_GOLDEN=write cargo test --test wal golden` writes the file anew, after a change of the
+//! `KONTIKI_GOLDEN=write cargo test --test engine wal::golden` writes the file anew, after a change of the
 //! format that raises its version.
 
 use std::fmt::Write as _;
@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 use kontiki_engine::base::{Index, MemberId, Term};
 use kontiki_engine::wal::{HardState, Outcome};
 
-use crate::disk::{Disk, recover};
+use crate::wal::disk::{Disk, recover};
 
 const PATH: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),

@@ -7,7 +7,7 @@ use kontiki_engine::base::{Index, MemberId, Term};
 use kontiki_engine::wal::{Commit, CommitStep, HardState, Outcome, SegmentOpening};
 use proptest::prelude::*;
 
-use crate::disk::{Disk, Entry, Value, recover, resume};
+use crate::wal::disk::{Disk, Entry, Value, recover, resume};
 
 /// One step of a random life of a log.
 #[derive(Clone, Debug)]

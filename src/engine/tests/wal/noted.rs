@@ -4,7 +4,7 @@ use kontiki_engine::base::Index;
 use kontiki_engine::wal::damage::Evidence;
 use kontiki_engine::wal::{CommitNote, Outcome, Recovery, SegmentFile, SegmentSequence};
 
-use crate::disk::{Disk, identity};
+use crate::wal::disk::{Disk, identity};
 
 /// Returns a log of one segment, with one commit for each size of an entry.
 fn log(sizes: &[usize]) -> Disk {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use kontiki_engine::base::{HardState, Index, MemberId, Term};
 use kontiki_engine::wal::{CommitStep, Cut, Geometry, Outcome, PreparedSegment};
 
-use crate::disk::{Disk, Found, Value, recover, resume};
+use crate::wal::disk::{Disk, Found, Value, recover, resume};
 
 const PAGE: usize = 4_096;
 const VOTED: HardState = HardState {

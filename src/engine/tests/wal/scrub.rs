@@ -2,7 +2,7 @@
 
 use kontiki_engine::wal::{InMemory, check_sealed};
 
-use crate::disk::{Disk, identity};
+use crate::wal::disk::{Disk, identity};
 
 const SECTOR: usize = 512;
 

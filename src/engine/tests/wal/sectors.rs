@@ -3,7 +3,7 @@
 use kontiki_engine::wal::Outcome;
 use kontiki_engine::wal::damage::Cause;
 
-use crate::disk::{Disk, Found, Placed, recover};
+use crate::wal::disk::{Disk, Found, Placed, recover};
 
 const SECTOR: usize = 512;
 

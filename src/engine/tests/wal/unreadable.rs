@@ -5,8 +5,8 @@ use kontiki_engine::wal::{
     Checkpoint, InMemory, Outcome, SegmentSequence, UnreadablePages, check_sealed,
 };
 
-use crate::disk::{Disk, Found, identity, recover_without};
-use crate::sectors::log;
+use crate::wal::disk::{Disk, Found, identity, recover_without};
+use crate::wal::sectors::log;
 
 const PAGE: usize = 4_096;
 
