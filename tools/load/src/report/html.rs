@@ -1,6 +1,6 @@
 //! Report as one HTML page without network or script, light or dark as the reader's system. It is also well-formed XML.
 
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 
 use super::{Block, Chart, Report, Section};
 
@@ -16,22 +16,22 @@ pub(super) fn page(report: &Report) -> String {
     let page = html! {
         (DOCTYPE)
         html lang="en" {
-            head { (PreEscaped(META)) title { (report.title) } style { (PreEscaped(STYLE)) } }
+            head { (Html::from_already_escaped_const(META)) title { (report.title) } style { (Html::from_already_escaped_const(STYLE)) } }
             body { main { h1 { (report.title) } @for (at, each) in report.sections.iter().enumerate() { (section(each, at)) } } }
         }
     };
-    permitted(&page) + "\n"
+    permitted(page) + "\n"
 }
 
 /// Replaces control characters, which HTML and XML forbid even when escaped.
-pub(super) fn permitted(markup: &Markup) -> String {
+pub(super) fn permitted(markup: Html) -> String {
     let is_forbidden = |c: char| {
         c.is_control() && !matches!(c, '\t' | '\n') || matches!(c, '\u{fffe}' | '\u{ffff}')
     };
-    markup.0.replace(is_forbidden, "\u{fffd}")
+    markup.into_string().replace(is_forbidden, "\u{fffd}")
 }
 
-fn section(section: &Section, number: usize) -> Markup {
+fn section(section: &Section, number: usize) -> Html {
     let has_lines = |block: &Block| matches!(block, Block::Chart(Chart::Line(_)));
     let heading = html! { @if !section.heading.is_empty() { h2 { (section.heading) } } };
     let blocks = html! {
@@ -45,7 +45,7 @@ fn section(section: &Section, number: usize) -> Markup {
     }
 }
 
-fn block(block: &Block, has_neighbour: bool) -> Markup {
+fn block(block: &Block, has_neighbour: bool) -> Html {
     match block {
         Block::Headline(text) => html! { p.headline { (with_commands(text)) } },
         Block::Text(text) => html! { p { (with_commands(text)) } },
@@ -60,13 +60,13 @@ fn block(block: &Block, has_neighbour: bool) -> Markup {
 }
 
 /// Sets each command between backticks apart, so that one click selects it.
-fn with_commands(mut text: &str) -> Markup {
+fn with_commands(mut text: &str) -> Html {
     let mut done = String::new();
     while let Some((before, rest)) = text.split_once('`')
         && let Some((command, after)) = rest.split_once('`')
     {
-        done += &html! { (before) code { (command) } }.0;
+        done += &html! { (before) code { (command) } }.into_string();
         text = after;
     }
-    html! { (PreEscaped(done)) (text) }
+    html! { (Html::from_already_escaped(done)) (text) }
 }

@@ -3,7 +3,7 @@
 //! Owns the alignment: names to the left, numbers to the right, columns as wide as their widest cell. A table is built
 //! column by column, so that each heading stands beside its value.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{Block, Unit, line, number};
 use crate::result::Summary;
@@ -222,7 +222,7 @@ impl Table {
         }
     }
 
-    pub(super) fn to_html(&self) -> Markup {
+    pub(super) fn to_html(&self) -> Html {
         let align = |heading: &Heading| if heading.number { "number" } else { "name" };
         let data = |cell: &Cell, heading: &Heading| {
             let is_long = cell.text.chars().count() > CELL_CHARACTERS_IN_ONE_LINE;

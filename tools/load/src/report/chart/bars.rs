@@ -41,6 +41,6 @@ impl BarChart {
                 }
             } }
         } };
-        Some(bars.0)
+        Some(bars.into_string())
     }
 }

@@ -7,7 +7,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use plotters::prelude::*;
 use plotters::style::text_anchor::{HPos, Pos, VPos};
 
@@ -103,7 +103,7 @@ pub(super) fn plot(
     // The backend closes the SVG when its last user is dropped.
     drop((canvas, chart, root));
     let end = svg.split_off(svg.rfind("</svg>").expect("the SVG is closed"));
-    svg + &values.0 + &end
+    svg + &values.into_string() + &end
 }
 
 /// Area within the axes, in the coordinates of the values. A point beyond an axis is drawn at its end.
@@ -111,7 +111,7 @@ pub(super) struct Canvas<'a> {
     area: DrawingArea<SVGBackend<'a>, Cartesian2d<Ruler, Ruler>>,
     width: u32,
     /// Values under the pointer, by the row and column of their square.
-    values: RefCell<BTreeMap<(i32, i32), Markup>>,
+    values: RefCell<BTreeMap<(i32, i32), Html>>,
     /// Columns and row of each label.
     labels: RefCell<Vec<(Range<i32>, i32)>>,
 }

@@ -20,7 +20,7 @@ pub use line::{Line, LineChart, Stroke};
 pub use ratio::{RatioChart, RatioRow};
 pub use strip::{Strip, StripChart};
 
-use maud::{Markup, PreEscaped, html};
+use maud::{Html, html};
 
 use super::MARK_NOTE;
 use super::number::lacks_samples;
@@ -59,7 +59,7 @@ impl Chart {
     }
 
     /// Draws the chart with its title and legend. A chart of lines takes half of the page if it `has_neighbour`.
-    pub(super) fn to_html(&self, has_neighbour: bool) -> Markup {
+    pub(super) fn to_html(&self, has_neighbour: bool) -> Html {
         let (drawing, names) = match self {
             Chart::Line(chart) if has_neighbour => (chart.draw(canvas::NARROW), chart.legend()),
             Chart::Line(chart) => (chart.draw(canvas::WIDE), chart.legend()),
@@ -98,8 +98,8 @@ impl Chart {
                     // The title already gives a single name.
                     @if names.len() > 1 { div.legend { @for entry in names { (legend_entry(entry)) } } }
                     // Plotters has escaped its texts.
-                    div role="img" aria-label=(self.title()) tabindex=[(width == "whole").then_some(0)] { (PreEscaped(svg)) }
-                    @if let Some(svg) = for_phone { div.phone role="img" aria-label=(self.title()) { (PreEscaped(svg)) } }
+                    div role="img" aria-label=(self.title()) tabindex=[(width == "whole").then_some(0)] { (Html::from_already_escaped(svg)) }
+                    @if let Some(svg) = for_phone { div.phone role="img" aria-label=(self.title()) { (Html::from_already_escaped(svg)) } }
                 } @else {
                     p.note { "No data to draw." }
                 }
@@ -124,7 +124,7 @@ pub(crate) fn samples_note(percent: f64, samples: impl IntoIterator<Item = u64>)
 }
 
 /// Draws a name beside its colour.
-fn legend_entry((name, colour, stroke): (&String, usize, Stroke)) -> Markup {
+fn legend_entry((name, colour, stroke): (&String, usize, Stroke)) -> Html {
     let is_dashed = matches!(stroke, Stroke::Dashed | Stroke::Mark);
     html! {
         span.key {

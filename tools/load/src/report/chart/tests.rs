@@ -215,7 +215,7 @@ fn verdicts() {
 }
 
 fn page(chart: &Chart) -> String {
-    crate::report::html::permitted(&chart.to_html(true))
+    crate::report::html::permitted(chart.to_html(true))
 }
 
 /// Makes a chart of each kind from the same values.
