@@ -24,6 +24,7 @@ member_files="$etc/peer-ca.crt $etc/server.pem $etc/peer.pem $units/kontiki.serv
     $units/kontiki-mounted.service"
 all_files="$etc/ca.crt $member_files $etc/backup.pem $schedule_files $follower_files"
 unit=/usr/lib/systemd/system/kontiki.service
+mount_links="$units/var-lib-kontiki.mount.wants/kontiki.service $units/var-lib-kontiki.mount.wants/kontiki-mounted.service"
 package_files="/usr/bin/kontiki /usr/bin/kontiki-load $unit"
 # Copies of these files, from the start of an update until the member has returned.
 previous=/var/lib/kontiki-previous
@@ -371,8 +372,8 @@ start() {
     # The unit needs this file, which a reinstalled system lacks. A member with data needs none of its variables.
     touch $etc/first-start.env
     own_logs
-    # A link of 0.5.0, with which rescue.target starts the member.
-    rm -f $units/var-lib-kontiki.mount.wants/kontiki.service
+    # The link of 0.5.0 starts the member in rescue mode, and a rollback leaves ours without its unit.
+    rm -f $mount_links
     systemctl daemon-reload
     systemctl --quiet enable kontiki
     systemctl reset-failed kontiki 2>/dev/null || true
@@ -528,7 +529,7 @@ uninstall() {
     remove_follower
     stop
     if command -v dpkg >/dev/null; then dpkg --purge kontiki; fi
-    rm -f $package_files $member_files $etc/backup.pem $etc/package
+    rm -f $package_files $member_files $mount_links $etc/backup.pem $etc/package
     rmdir $units/kontiki.service.d 2>/dev/null || true
     systemctl daemon-reload
     [ -e $state/data ] || [ -e $etc/started ] || delete_marks
