@@ -53,16 +53,23 @@ pub(super) struct Checks {
 }
 
 pub(super) fn finish(
-    target: Target,
+    mut target: Target,
     mut source: Client,
     is_confirmed: bool,
     checks: Checks,
     hold_max: Duration,
 ) -> Outcome {
+    let is_repeated = target.state()?.phase() == MigrationPhase::Promoted;
     promote(target, &mut source, is_confirmed, checks, hold_max)?;
     // The first v2 key may have been written since the first check. Clients must not wait for this one.
     match checks.v2.then(|| may_have_v2_keys(&mut source)) {
         Some(Ok(true)) => return Err(Failure::error(LATE_V2_KEYS)),
+        Some(Err(error)) if !is_repeated => {
+            return Err(Failure::error(format!(
+                "cannot check the source for keys of the v2 API: {error}. Run `kontiki migrate finish` again before you stop it"
+            )));
+        }
+        // The operator may have stopped the source already.
         Some(Err(error)) => print_error(format!(
             "Warning: cannot check the source for keys of the v2 API: {error}"
         )),
