@@ -68,7 +68,7 @@ impl Archive {
         names.retain(
             |name| !matches!(name, Name::Part { taken_ms, .. } if Some(*taken_ms) == unfinished_ms),
         );
-        let mut removal = Removal {
+        let removal = Removal {
             names: names.clone(),
             removed_count: 0,
             tries_batches: true,
@@ -78,14 +78,15 @@ impl Archive {
         };
         let is_kept = |name| catalog.names.contains(&name) && names.binary_search(&name).is_err();
         let expire = || self.update_index(|index| index.expire(begin, is_kept));
-        // A full archive has room for the index only after some steps.
-        while let Err(error) = expire() {
-            if removal.is_done() {
-                return Err(error);
-            }
-            removal = self.remove_some(removal)?;
+        // A full archive has room for the index only after a removal. Its failed writes cause the next one.
+        let expired = expire();
+        let removal = self.remove_some(removal)?;
+        match expired.or_else(|_| expire()) {
+            Err(error) if removal.is_done() => return Err(error),
+            Err(error) => note(&format!("{error}; removing further objects")),
+            Ok(_) => {}
         }
-        self.remove_some(removal)
+        Ok(removal)
     }
 
     /// Makes one step of a removal.
