@@ -69,8 +69,9 @@ struct Capture<'a> {
     /// For each span: the revision that the watch has reached, and after the observation the last one that counts.
     reached: Vec<i64>,
     ends: Vec<i64>,
-    /// Time of the last event.
+    /// Times of the last event, and of the last request for progress.
     heard: Instant,
+    asked: Instant,
     prefixes: Prefixes,
     totals: Totals,
     /// Reasons why the file is partial.
@@ -111,6 +112,7 @@ pub(crate) fn run(spec: &Spec, stop: &AtomicBool) -> Result<(), Failure> {
         spans,
         ends: Vec::new(),
         heard: Instant::now(),
+        asked: Instant::now(),
         prefixes,
         totals,
         gaps: Vec::new(),
@@ -324,12 +326,12 @@ impl Capture<'_> {
                     "the watch has lagged by over {LAG_MAX:?}, so writes are missing; capture nearer to the cluster, or add --prefix"
                 )));
             }
-            // etcd drops this request while the watch lags, and older versions respond ahead of the queued events.
-            let is_needed = self.heard.elapsed() >= WAIT_MAX || self.spans.len() > 1;
-            if is_needed && Instant::now() >= next_request {
+            // etcd drops this request while the watch lags.
+            if Instant::now() >= next_request {
                 let request_union = Some(RequestUnion::ProgressRequest(WatchProgressRequest {}));
                 client.send(&WatchRequest { request_union }, false)?;
-                next_request = Instant::now() + WAIT_MAX;
+                self.asked = Instant::now();
+                next_request = self.asked + WAIT_MAX;
             }
             if let Some(why) = self.receive(client, WAIT_MAX)? {
                 return Ok(Some(why));
@@ -378,6 +380,10 @@ impl Capture<'_> {
         }
         if response.events.is_empty() {
             self.totals.own_bytes += response.encoded_len() as f64;
+        }
+        // Older etcds report progress ahead of their queued events. Only a Kontiki has several spans.
+        if span.is_none() && self.spans.len() == 1 && self.heard > self.asked {
+            return Ok(None);
         }
         let seen = response
             .events
