@@ -34,7 +34,6 @@ use super::watches::Watches;
 use crate::budget::{Booking, Budget, Share};
 use crate::limits::{EDGE_CONNECTION_HELD_BYTES_MAX, EDGE_STREAMS_MAX};
 use crate::observe::counters::EdgeCounters;
-use crate::observe::metrics::coarse::Coarse;
 use crate::observe::notes::Notes;
 use crate::observe::observer::{Observer, Source};
 use crate::observe::partial_calls::PartialCalls;
@@ -60,8 +59,6 @@ pub struct Edge {
     pub(super) checked_tokens: RefCell<CheckedTokens>,
     pub notes: Notes,
     pub(super) partial_calls: PartialCalls,
-    /// Sizes in the list of shards.
-    pub(super) coarse: Coarse,
     /// Source of ids that clients leave to the server.
     random: RefCell<Prng>,
     stopping: Cell<bool>,
@@ -116,7 +113,6 @@ impl Edge {
             logins: RefCell::default(),
             notes: Notes::new(&budget, &clock, config.slow_request),
             partial_calls: PartialCalls::new(),
-            coarse: Coarse::default(),
             checked_tokens: RefCell::default(),
             turns: Turns::new(),
             config,

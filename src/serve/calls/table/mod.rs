@@ -667,7 +667,7 @@ impl<S: Sink> Calls<S> {
                     self.note_partial(slot, PartialCall::Compaction);
                 } else if let Response::Shards(shards) = &mut response {
                     let figures = shards.iter_mut().map(|it| (it.id, &mut it.figures));
-                    self.edge.coarse.figures(figures);
+                    self.edge.config.metrics.shard_list.figures(figures);
                 }
                 if is_large {
                     return self.begin_large(slot, answer.header, response);

@@ -31,7 +31,7 @@ const NAMES: [&str; 5] = [
     "process_resident_memory_bytes",
 ];
 
-/// Published values. Background threads share one instance, and each core has its own.
+/// Published values.
 #[derive(Debug, Default)]
 pub(crate) struct Coarse(Mutex<Published>);
 

@@ -3,7 +3,7 @@
 //! A background thread makes the page of the shard's figures, the counters of all cores, and `io::meters`.
 
 mod calls;
-pub(crate) mod coarse;
+mod coarse;
 mod process;
 mod rare;
 
@@ -59,6 +59,8 @@ pub struct Metrics {
     pub(crate) started: Duration,
     pub(super) recent: Recent,
     pub(super) coarse: Coarse,
+    /// Sizes in the list of shards. No core may wait for the lock of `coarse`, which is held for a whole page.
+    pub(crate) shard_list: Coarse,
     /// Flags with their values and defaults, without secrets.
     pub flags: Vec<(&'static str, [String; 2])>,
     /// Commit that the program was built from.
@@ -82,6 +84,7 @@ impl Metrics {
             started,
             recent: Recent::default(),
             coarse: Coarse::default(),
+            shard_list: Coarse::default(),
             flags: Vec::new(),
             commit: None,
         }
