@@ -19,6 +19,7 @@ use super::endpoint::read_with_majority;
 use crate::connect::stalls::Recordings;
 use crate::ctl::output::{Format, Printer};
 use crate::terminal::failure::{EXIT_ERROR, Failure, Outcome};
+use crate::terminal::output::print_error;
 use crate::terminal::{print, print_line};
 
 /// Rows of each table in the text.
@@ -57,7 +58,16 @@ struct Report {
 
 impl Explain {
     pub(super) fn run(self, mut client: Client, out: Printer) -> Outcome {
-        let mut members = client.split(self.cluster)?;
+        let (mut members, lacks_member_list) = match client.split(self.cluster) {
+            // With authentication, the list needs a login, and a login needs a leader.
+            Err(error) if self.cluster => {
+                print_error(format!(
+                    "Warning: cannot list the members, so only --endpoints are explained: {error}"
+                ));
+                (client.split(false)?, true)
+            }
+            members => (members?, false),
+        };
         let reports = in_parallel(&mut members, Report::of);
         let connected = members
             .into_iter()
@@ -89,7 +99,7 @@ impl Explain {
             )?,
             _ => return Err(out.unsupported()),
         }
-        if reports.iter().any(|report| !report.problems.is_empty()) {
+        if lacks_member_list || reports.iter().any(|report| !report.problems.is_empty()) {
             return Err(Failure::Silent(EXIT_ERROR));
         }
         Ok(())
