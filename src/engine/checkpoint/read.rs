@@ -295,6 +295,8 @@ mod tests {
     use crate::base::{Index, Term};
     use crate::checkpoint::format::{BLOCK_BODY_BYTES, BLOCK_HEADER_BYTES, seal_block};
     use crate::checkpoint::write::{Block, Writer};
+    use crate::keyspace::read::range::RangeJob;
+    use crate::keyspace::request::RangeRequest;
     use crate::keyspace::walk::state::StateWalk;
     use crate::keyspace::write::apply::ApplyJob;
     use crate::keyspace::write::effects::Effect;
@@ -368,6 +370,31 @@ mod tests {
             lines.collect::<String>(),
             include_str!("checkpoint-v1.golden")
         );
+    }
+
+    /// Goal: format 2 stays readable. 0.5.0 wrote this file after 17 puts of one key, and had packed the older versions.
+    #[test]
+    fn golden_packed_values() {
+        let mut reader = Reader::new(ClusterId(0xcdf8_1819_4e3a_8c32), ShardId::ROOT);
+        reader
+            .push(include_bytes!("checkpoint-v2.golden"))
+            .expect("a block");
+        let mut keyspace = reader.finish().expect("a state").keyspace;
+        assert!(keyspace.stored_bytes() < keyspace.size_bytes() / 2);
+        let numbers = String::from_iter((1000..=1150).map(|number| format!("{number},")));
+        for revision in 2..=18 {
+            let mut request = RangeRequest {
+                revision,
+                ..RangeRequest::default()
+            };
+            request.range.key = Bytes::from_static(b"k");
+            let mut job = RangeJob::new(&mut keyspace, request).expect("a revision");
+            let result = job
+                .run(&keyspace, &mut Steps::new(1_000))
+                .expect("a response");
+            let value = result.response.kvs[0].value.clone().expand();
+            assert_eq!(value, format!("{numbers}{}", revision + 8));
+        }
     }
 
     fn read(stream: &[u8]) -> Result<Restored, CheckpointError> {
