@@ -113,7 +113,12 @@ impl CopyV2 {
             ))
         })?;
         for path in hidden {
-            self.check_exact(&path, "")?;
+            if path.contains(char::REPLACEMENT_CHARACTER) {
+                return Err(Failure::error(format!(
+                    "cannot read the hidden key {path:?}, because the v2 API replaces bytes that are not UTF-8. Nothing was \
+                     copied. {HIDDEN_REMEDY}"
+                )));
+            }
             if let Some(node) = read(source, path.as_bytes(), true)? {
                 self.add_node(node, now(), entries)?;
             }

@@ -372,10 +372,10 @@ func TestCopyIsExactOrFails(t *testing.T) {
 	t.Parallel()
 	members := member.Group(t, enabled, member.Older(t), member.Subject(t))
 	etcd, ours := members[0], members[1]
-	fails := func(flag string) {
+	fails := func(flag string, given ...string) {
 		t.Helper()
 		before := tree(t, ours.URL())
-		output, err := exec.Command(ours.Kind.Binary, "ctl", "--command-timeout=1m", "--endpoints", etcd.URL(), "copy-v2", ours.URL()).CombinedOutput()
+		output, err := exec.Command(ours.Kind.Binary, append([]string{"ctl", "--command-timeout=1m", "--endpoints", etcd.URL(), "copy-v2", ours.URL()}, given...)...).CombinedOutput()
 		if err == nil || !strings.Contains(string(output), flag) || tree(t, ours.URL()) != before {
 			t.Fatalf("want an error with %s, and no write: %v\n%s", flag, err, output)
 		}
@@ -393,6 +393,8 @@ func TestCopyIsExactOrFails(t *testing.T) {
 	fails("--accept-replaced-bytes")
 	ctl(t, etcd, "copy-v2", ours.URL(), "--accept-replaced-bytes")
 	expect(t, 200, etcd.URL(), "DELETE /binary")
+	expect(t, 201, etcd.URL(), "PUT %s value=v", "/_%FF")
+	fails("cannot read the hidden key", "--accept-replaced-bytes")
 
 	fill(t, etcd.URL(), 1000, "value=v")
 	expect(t, 200, ours.URL(), "DELETE /_other")
