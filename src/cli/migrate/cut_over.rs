@@ -42,7 +42,7 @@ Stop the source now: it still serves stale reads, and `alarm disarm` would let i
 Remove --migrate-from from the members at their next restart.";
 
 const LATE_V2_KEYS: &str = "\
-the source may have keys of the v2 API, which the new cluster lacks: copy them with `kontiki ctl copy-v2`, and only
+the source may have keys of the v2 API, which a migration does not copy: copy them with `kontiki ctl copy-v2`, and only
 then stop the source. `kontiki migrate finish --without-v2` prints the last steps";
 
 /// Checks of `finish` that its flags have left on.
@@ -73,7 +73,10 @@ pub(super) fn finish(
         Some(Err(error)) => print_error(format!(
             "Warning: cannot check the source for keys of the v2 API: {error}"
         )),
-        Some(Ok(false)) | None => {}
+        None => print_line(
+            "First copy the keys of the v2 API that you need, with `kontiki ctl copy-v2`.",
+        )?,
+        Some(Ok(false)) => {}
     }
     print_line(STOP_SOURCE)
 }
