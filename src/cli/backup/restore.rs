@@ -52,27 +52,30 @@ pub(crate) struct Arguments {
 
 /// Restores a snapshot, and shows the progress. Returns a line about the result.
 pub(crate) fn restore(command: &RestoreCommand) -> Result<String, RestoreError> {
-    if let Some(newest) = newest_inside(&command.file) {
+    let best = best_inside(&command.file);
+    if !best.is_empty() {
+        let names = Vec::from_iter(best.iter().map(|path| path.display().to_string()));
         return Err(RestoreError::Read {
             path: command.file.clone(),
             source: io::Error::other(format!(
                 "it is a directory of backups; name one of them, such as {}",
-                newest.display()
+                names.join(", or from an earlier history ")
             )),
         });
     }
     progress::show_io("restoring", || server::restore(command))
 }
 
-/// Returns the complete backup with the most writes, in a directory that is not itself a backup.
+/// Returns the complete backup with the most writes of each history, in a directory that is not itself a backup.
 ///
-/// Only the history of the last backup counts. Among equals, prefers a confirmed backup, and then the later one.
-fn newest_inside(directory: &Path) -> Option<PathBuf> {
+/// The last history comes first, but may be that of an empty cluster. Among equals, prefers a confirmed backup, and then
+/// the later one.
+fn best_inside(directory: &Path) -> Vec<PathBuf> {
     let has_manifest = |path: &Path| path.join("manifest.json").exists();
     if has_manifest(directory) {
-        return None;
+        return Vec::new();
     }
-    let entries = directory.read_dir().ok()?.flatten();
+    let entries = directory.read_dir().into_iter().flatten().flatten();
     let mut paths = Vec::from_iter(entries.map(|entry| entry.path()));
     paths.retain(|path| has_manifest(path) && path.extension() != Some("part".as_ref()));
     paths.sort_by_key(|path| {
@@ -80,15 +83,21 @@ fn newest_inside(directory: &Path) -> Option<PathBuf> {
         (!name.starts_with("unconfirmed"), path.clone())
     });
     let history = |path: &Path| fs::read(path.join("history-id")).ok();
-    let Some(last_history) = history(paths.last()?) else {
-        return paths.pop();
-    };
-    paths.retain(|path| history(path).as_ref() == Some(&last_history));
-    paths.into_iter().max_by_key(|path| {
+    let writes = |path: &PathBuf| {
         let label = fs::read(path.join("revisions")).unwrap_or_default();
         let revisions: Vec<i64> = serde_json::from_slice(&label).unwrap_or_default();
-        revisions.into_iter().map(i128::from).sum::<i128>()
-    })
+        // Without a history, revisions are not comparable.
+        history(path).map(|_| revisions.into_iter().map(i128::from).sum::<i128>())
+    };
+    let mut best = Vec::new();
+    while let Some(last) = paths.last().map(|path| history(path)) {
+        best.extend(
+            paths
+                .extract_if(.., |path| history(path) == last)
+                .max_by_key(writes),
+        );
+    }
+    best
 }
 
 impl Arguments {

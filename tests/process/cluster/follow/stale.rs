@@ -219,6 +219,16 @@ fn stopped_members_replace_no_higher_backup() {
         let advice = source.run(&format!("restore {}", series.display()));
         let advice = advice.expect_err("a series");
         assert!(advice.contains(&*good.to_string_lossy()), "{advice}");
+        // A later backup of another history must not hide it.
+        let empty = series.join("backup-99990101T000000.000Z");
+        fs::create_dir(&empty).expect("made");
+        for file in ["manifest.json", "history-id"] {
+            fs::write(empty.join(file), "1").expect("written");
+        }
+        let advice = source.run(&format!("restore {}", series.display()));
+        let earlier = format!("from an earlier history {}", good.display());
+        assert!(advice.expect_err("a series").contains(&earlier));
+        fs::remove_dir_all(empty).expect("removed");
         // Earlier releases write no such label.
         drop(fs::remove_file(good.join("revisions")));
         ctl(&source, &[&stale, &stale]);
