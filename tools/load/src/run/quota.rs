@@ -49,7 +49,7 @@ pub(crate) fn put_bytes(program: &str, size_bytes: u64) -> u64 {
 pub(crate) enum Refusal {
     #[error(
         "{STOPPED}: {name} uses {size} of {quota}, and the rest is for other clients and for deleting the keys; \
-         compact and defragment the cluster, raise its quota, or write less"
+         compact and defragment the cluster, raise its quota or its memory budget, or write less"
     )]
     Full {
         name: String,
