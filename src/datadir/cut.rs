@@ -93,7 +93,7 @@ pub fn was_ever_cut(log_directory: &Path) -> bool {
     may_exist(&log_directory.join(RECORDS))
 }
 
-/// Adds a line to the file `cuts`, durably. Removes the oldest lines above [`CUT_RECORDS_MAX`].
+/// Adds a line to the file `cuts`, durably. Removes the oldest lines above `CUT_RECORDS_MAX`.
 ///
 /// # Errors
 /// [`DirectoryError`].

@@ -111,7 +111,7 @@ impl<B: Parts + Send + 'static> LogWriter<B> {
     /// Submits a job. Jobs run one after the other, at the latest after [`LogWriter::flush`].
     ///
     /// # Errors
-    /// The job, if [`LOG_JOBS_MAX`] jobs are in the queue or wait for [`LogWriter::poll_done`].
+    /// The job, if `LOG_JOBS_MAX` jobs are in the queue or wait for [`LogWriter::poll_done`].
     pub fn submit(&self, job: LogJob<B>) -> Result<(), LogJob<B>> {
         if self.pending_count.get() >= LOG_JOBS_MAX {
             return Err(job);

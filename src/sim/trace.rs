@@ -229,7 +229,7 @@ pub enum StartFailure {
 /// Choice of the lines to keep.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Keep {
-    /// The last lines, [`SIM_TRACE_LINES_KEPT`] of them.
+    /// The last lines, `SIM_TRACE_LINES_KEPT` of them.
     #[default]
     Tail,
     /// All lines.

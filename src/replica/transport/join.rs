@@ -2,7 +2,7 @@
 //!
 //! A new member knows neither its own id nor the cluster's, so it cannot greet a peer. It asks any member for the list
 //! over a connection of its own, and finds itself by its peer URLs. Owns the form of both messages and both sides of
-//! the exchange. Must never read more than [`PEER_JOIN_BYTES_MAX`].
+//! the exchange. Must never read more than `PEER_JOIN_BYTES_MAX`.
 //!
 //! ```text
 //! asks     KTKJOIN? and 8 zero bytes

@@ -78,11 +78,11 @@ pub struct Reading {
     pub ring_calls: u64,
     /// Receives and sends in those calls.
     pub ring_operations: u64,
-    /// Turns longer than [`TURN_MAX`].
+    /// Turns longer than `TURN_MAX`.
     pub stalls: u64,
     /// The longest turn since the start.
     pub longest_turn: Duration,
-    /// Times that the core made no progress for [`CORE_FROZEN`].
+    /// Times that the core made no progress for `CORE_FROZEN`.
     pub freezes: u64,
 }
 

@@ -1,6 +1,6 @@
 //! The index: every key in order, and for each the versions the log holds.
 //!
-//! A tree of three levels: leaves with up to [`PARTS_MAX`] keys, branches with as many leaves, and a root with
+//! A tree of three levels: leaves with up to `PARTS_MAX` keys, branches with as many leaves, and a root with
 //! all branches, of which ten million keys need a thousand. Each level is one list of `Keys`, searched by
 //! numbers that stand side by side, so that a search waits for memory about once per level and once for the
 //! key itself. Against an entry of a `BTreeMap` per key this needs a third of the memory beside the keys, because
