@@ -26,8 +26,6 @@ pub enum WriteWait {
     LateFollower,
     /// Too much of the log waits for the disk.
     Staged,
-    /// The transfer of a checkpoint would not catch up with the writes.
-    Transfer,
     /// This leader is about to hand over to a member with a larger budget.
     LargerLeader,
     /// This leader is about to hand over, because its files are deleted.
@@ -38,6 +36,8 @@ pub enum WriteWait {
     Auth,
     /// The announcement of a large forward leaves at the end of this turn.
     Announcement,
+    /// The transfer of a checkpoint would not catch up with the writes.
+    Transfer,
     /// Writes gather to share the next commit.
     Round,
     /// Writes need the memory that a snapshot keeps.
@@ -57,7 +57,8 @@ impl WriteWait {
     pub(in crate::shard) fn stops_own_work(self) -> bool {
         !matches!(
             self,
-            Self::Round
+            Self::Transfer
+                | Self::Round
                 | Self::Snapshot
                 | Self::Defragmentation
                 | Self::Packing
@@ -89,8 +90,6 @@ impl Shard {
             WriteWait::LateFollower
         } else if self.storage.log.staged_bytes() >= SHARD_STAGED_BYTES_MAX / 2 {
             WriteWait::Staged
-        } else if self.group.transfers.holds_writes() {
-            WriteWait::Transfer
         } else if self.awaits_larger_leader() {
             WriteWait::LargerLeader
         } else if self.awaits_intact_leader() {
@@ -101,6 +100,8 @@ impl Shard {
             WriteWait::Auth
         } else if requests.announcement.is_unsent() {
             WriteWait::Announcement
+        } else if self.group.transfers.holds_writes() {
+            WriteWait::Transfer
         } else if requests.rounds.is_holding {
             WriteWait::Round
         } else if let Some(wait) = self.memory_wait() {

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_engine::base::limits::CHECKPOINT_RETRY_SECONDS;
-use kontiki_engine::base::{Index, MemberId, Term};
+use kontiki_engine::base::{Index, LeaseId, MemberId, Term};
 use kontiki_engine::checkpoint::CheckpointId;
 use kontiki_engine::keyspace::request::RangeRequest;
 use kontiki_engine::keyspace::v2::{Read, ReadKind};
 use kontiki_engine::shard::checkpoints::CheckpointLimits;
 use kontiki_engine::shard::event::{
-    CheckpointEffect, EndReason, Event, Notice, PeerMessage, ReadRequest, Request, Response,
-    WriteRequest,
+    CheckpointEffect, EndReason, Event, LeaseRequest, Notice, PeerMessage, ReadRequest, Request,
+    Response, WriteRequest,
 };
 
 use crate::shard::driver::{Driver, SEGMENT_SIZE_BYTES, everything, put, random_value};
@@ -476,7 +476,7 @@ fn a_damaged_file_is_replaced() {
 }
 
 /// Goal: a transfer that does not end before the log is too long is given up, the log gets shorter, and during the
-/// next one writes wait for it.
+/// next one writes wait for it. Leases still end meanwhile.
 #[test]
 fn a_race_is_not_lost_for_ever() {
     let (mut group, late) = far_behind();
@@ -501,6 +501,10 @@ fn a_race_is_not_lost_for_ever() {
         let most = 2 * LIMITS.log_bytes_max / VALUE_BYTES as u64;
         assert!(written < most, "{written} puts and no end of the transfer");
     }
+    let (id, ttl_seconds) = (LeaseId(1), 2);
+    group.ask(leader, LeaseRequest::Grant { id, ttl_seconds }.into());
+    settle_by_hand(&mut group, late, &mut lose_blocks, &mut || true);
+    assert_eq!(group.member(leader).shard.keyspace().lease_count(), 1);
     // Now the follower takes nothing, so writes wait before the log is half as long as it may be.
     group.member(leader).answers.clear();
     let asked = LIMITS.log_bytes_max / VALUE_BYTES as u64;
@@ -511,6 +515,13 @@ fn a_race_is_not_lost_for_ever() {
     }
     let answered = group.member(leader).answers.len() as u64;
     assert!(answered < asked / 2, "{answered} of {asked} writes went on");
+    for _ in 0..30 {
+        tick(&mut group);
+        settle_by_hand(&mut group, late, &mut lose_blocks, &mut || true);
+    }
+    let driver = group.member(leader);
+    assert_eq!(driver.shard.keyspace().lease_count(), 0);
+    assert_eq!(driver.answers.len() as u64, answered);
     settle_by_hand(
         &mut group,
         late,
