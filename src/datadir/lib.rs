@@ -34,6 +34,7 @@ mod log_file;
 pub mod marks;
 pub mod media;
 mod pace;
+pub mod paced_writer;
 pub mod partial;
 pub mod presence;
 pub mod private;

@@ -5,6 +5,7 @@ use std::io::{self, Write as _};
 use std::path::Path;
 
 use kontiki_client::{Client, now};
+use kontiki_datadir::paced_writer::PacedWriter;
 use kontiki_engine::base::Instant;
 use kontiki_etcd::api::maintenance::{SnapshotRequest, SnapshotResponse};
 use kontiki_etcd::api::pb::etcdserverpb as pb;
@@ -38,7 +39,7 @@ fn is_without_leader(client: &mut Client) -> Outcome<bool> {
 pub(crate) fn download(
     client: &mut Client,
     request: SnapshotRequest,
-    mut file: &File,
+    file: &File,
     path: &Path,
     due: Instant,
 ) -> Outcome<SnapshotResponse> {
@@ -46,16 +47,16 @@ pub(crate) fn download(
     let status = "waiting for the member to prepare a snapshot";
     let (last, had_no_leader) = progress::show(status, || -> Outcome<_> {
         let had_no_leader = is_without_leader(client)?;
-        let mut received = 0_u64;
+        let (mut received, mut writer) = (0_u64, PacedWriter::new(file));
         let write = |message: &SnapshotResponse| {
             received += message.blob.len() as u64;
             let [done, total] =
                 [0, message.remaining_bytes].map(|more| received.saturating_add(more) >> 20);
             progress::LINE.set_message(format!("saving a snapshot: {done} of {total} MiB"));
-            file.write_all(&message.blob).map_err(file_error(path))
+            writer.write_all(&message.blob).map_err(file_error(path))
         };
         let last = receive_snapshot(client, request, |_| now() >= due, write)?;
-        file.write_all(&last.blob).map_err(file_error(path))?;
+        writer.write_all(&last.blob).map_err(file_error(path))?;
         file.sync_all().map_err(file_error(path))?;
         // An isolated member notices the loss of its leader only after an election timeout.
         let has_lost_leader = !had_no_leader && matches!(is_without_leader(client), Ok(true));

@@ -5,6 +5,7 @@ use std::num::NonZeroU64;
 use std::path::Path;
 use std::sync::Arc;
 
+use kontiki_datadir::paced_writer::PacedWriter;
 use kontiki_datadir::partial::require_whole;
 use kontiki_datadir::private;
 use kontiki_engine::base::ShardId;
@@ -57,13 +58,14 @@ impl Manifest {
 
 /// Writes a durable snapshot. Returns its digest in hexadecimal.
 fn save(keyspace: &mut Keyspace, surroundings: Surroundings, path: &Path) -> io::Result<String> {
-    let (mut file, mut digest) = (private::create_new(path)?, FileDigest::default());
+    let file = private::create_new(path)?;
+    let (mut writer, mut digest) = (PacedWriter::new(&file), FileDigest::default());
     let sort_bytes_max = BACKUP_SORT_BYTES_MIN.max(keyspace.stored_bytes() / SORT_DIVISOR);
     Exporter::write_all(keyspace, surroundings, sort_bytes_max, &mut |chunk| {
         digest.update(chunk);
-        file.write_all(chunk)
+        writer.write_all(chunk)
     })?;
-    file.write_all(&digest.bytes())?;
+    writer.write_all(&digest.bytes())?;
     file.sync_all()?;
     Ok(digest.to_string())
 }

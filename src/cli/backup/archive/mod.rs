@@ -37,6 +37,7 @@ use std::time::Duration;
 
 use kontiki_client::Retry;
 use kontiki_datadir::checkpoint::PacedFile;
+use kontiki_datadir::paced_writer::PacedWriter;
 use kontiki_etcd::backup::bbolt;
 use kontiki_etcd::backup::import::ImportError;
 use serde::de::DeserializeOwned;
@@ -267,10 +268,11 @@ impl Archive {
 
     /// Joins the parts of a shard's snapshot in a file without a name, in `directory`.
     fn download(&self, parts: &[Name], directory: &Path) -> Result<PacedFile> {
-        let mut file = tempfile::tempfile_in(directory).map_err(file_error(directory))?;
+        let file = tempfile::tempfile_in(directory).map_err(file_error(directory))?;
+        let mut writer = PacedWriter::new(&file);
         for part in parts {
             let bytes = with_retries(|| self.read(*part))?;
-            file.write_all(&bytes).map_err(file_error(directory))?;
+            writer.write_all(&bytes).map_err(file_error(directory))?;
         }
         Ok(PacedFile(file))
     }

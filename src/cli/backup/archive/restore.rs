@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use kontiki_datadir::checkpoint::PacedFile;
 use kontiki_datadir::directory::DirectoryError;
+use kontiki_datadir::paced_writer::PacedWriter;
 use kontiki_datadir::private;
 use kontiki_engine::base::ShardId;
 use kontiki_engine::keyspace::revision::FIRST_MAIN;
@@ -527,9 +528,11 @@ fn save_shards(
         }
         let path = server::Manifest::snapshot_path(directory, ShardId(end.shard));
         let write = || -> io::Result<String> {
-            let mut out = BufWriter::new(private::create(&path)?);
+            let file = private::create(&path)?;
+            let mut out = BufWriter::new(PacedWriter::new(&file));
             let sha256 = state.write(&snapshot, end.revision, &mut out)?;
-            out.into_inner()?.sync_all()?;
+            out.into_inner()?;
+            file.sync_all()?;
             Ok(sha256)
         };
         saved.shards.push(SavedShard {

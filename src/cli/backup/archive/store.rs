@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use kontiki_client::{Retry, now};
 use kontiki_datadir::directory::{DirectoryError, is_same_file, lock_file, rename_durably};
+use kontiki_datadir::paced_writer::PacedWriter;
 use kontiki_datadir::private;
 use kontiki_engine::base::checksum::Crc32c;
 use kontiki_runtime::io::random::random_u64;
@@ -89,8 +90,8 @@ impl Store {
         };
         let temporary = directory.join(format!("{name}{TEMPORARY}"));
         let write = || {
-            let mut file = private::create(&temporary)?;
-            file.write_all(bytes)?;
+            let file = private::create(&temporary)?;
+            PacedWriter::new(&file).write_all(bytes)?;
             file.sync_all()?;
             rename_durably(&temporary, &directory.join(name))
         };

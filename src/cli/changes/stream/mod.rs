@@ -16,6 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_client::{Client, ClientError, Request as _, TICK, now, shown};
 use kontiki_datadir::checkpoint::PacedFile;
+use kontiki_datadir::paced_writer::PacedWriter;
 use kontiki_engine::base::Instant;
 use kontiki_engine::keyspace::revision::FIRST_MAIN;
 use kontiki_etcd::api::maintenance::SnapshotRequest;
@@ -144,8 +145,9 @@ pub(crate) fn take_snapshot(
             is_of_all_shards: true,
         };
         let is_late = |silence| is_cancelled() || silence >= SNAPSHOT_SILENCE_MAX;
+        let mut writer = PacedWriter::new(&file.0);
         let last = receive_snapshot(client, request, is_late, |message| {
-            (&file.0).write_all(&message.blob).map_err(scratch_error)
+            writer.write_all(&message.blob).map_err(scratch_error)
         })?;
         let mut position = Position {
             cluster,
