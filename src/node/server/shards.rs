@@ -28,6 +28,7 @@ use kontiki_runtime::io::executor::{Queue, Task, sleep, spawn_local, timeout};
 use kontiki_runtime::io::heap;
 use kontiki_runtime::io::mailbox::{Receiver, Sender, mailbox};
 use kontiki_runtime::io::memory_budget;
+use kontiki_runtime::io::ordering::ordering;
 use kontiki_runtime::io::placement::Core;
 use tracing::{Instrument, Span};
 
@@ -140,7 +141,10 @@ pub(super) async fn start(
         .instrument(span.clone())
         .await?;
     until_serving(&mut turns).instrument(span.clone()).await;
-    Ok(spawn_local(Queue::Shard, turns.run().instrument(span)))
+    Ok(spawn_local(
+        Queue::Shard,
+        ordering(turns.run().instrument(span)),
+    ))
 }
 
 /// Turns until the shard serves. A member of a group does not wait for ever: one that has lost the others must say

@@ -22,6 +22,7 @@ use kontiki_engine::frame::{FRAME_HEADER_BYTES, Frame, FrameError, FrameHeader};
 use kontiki_engine::shard::peer_queue::{PeerQueue, is_renewal};
 use kontiki_host::clock::Clock;
 use kontiki_runtime::io::executor::{Queue, spawn_local, timeout, yield_if_needed};
+use kontiki_runtime::io::ordering::ordering;
 
 use super::hello::{Hello, Own, Path};
 use super::inbox::{Credit, Inbox};
@@ -417,7 +418,7 @@ impl Link {
         buffer: Vec<u8>,
         inbox: &Inbox,
     ) -> LinkError {
-        let writer = spawn_local(Queue::Connections, Rc::clone(self).write());
+        let writer = spawn_local(Queue::Connections, ordering(Rc::clone(self).write()));
         let watcher = spawn_local(Queue::Connections, Rc::clone(self).watch());
         let error = self.read(receiver, buffer, inbox).await;
         self.close();

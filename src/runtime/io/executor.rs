@@ -150,7 +150,7 @@ pub async fn yield_if_needed() {
 
 /// Polls the first `count` ready tasks of a queue inside the calling task, which must hold no borrow that they need.
 pub fn run_first(queue: Queue, count: usize) {
-    scheduler().run_first(queue, count);
+    super::ordering::excluding(|| scheduler().run_first(queue, count));
 }
 
 /// Lets the other tasks of this core run and its I/O proceed.

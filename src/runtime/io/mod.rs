@@ -23,6 +23,7 @@ pub mod meters;
 #[expect(unsafe_code, reason = "copies of a mapping, and the SIGBUS handler")]
 pub mod mmap;
 pub mod net;
+pub mod ordering;
 mod pauses;
 pub mod placement;
 pub mod pool;

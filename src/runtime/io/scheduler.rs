@@ -105,6 +105,7 @@ pub(super) fn current() -> Option<Rc<Scheduler>> {
 /// Ready tasks of one core.
 pub(super) struct Scheduler {
     pub(super) remote: Arc<Remote>,
+    pub(super) stats: Arc<CoreStats>,
     clock: Clock,
     tasks: [RefCell<VecDeque<Runnable>>; Queue::ALL.len()],
     /// glommio's wakers of the workers that wait for a task.
@@ -354,6 +355,7 @@ impl Waiter {
         let mut woke = self.clock.now();
         let own = Rc::new(Scheduler {
             remote: Arc::clone(&self.remote),
+            stats: Arc::clone(&self.settings.stats),
             clock: self.clock,
             tasks: Default::default(),
             workers: Default::default(),

@@ -55,6 +55,7 @@ struct OwnCounters {
     ring_operations: AtomicU64,
     stalls: AtomicU64,
     longest_turn_nanos: AtomicU64,
+    ordering_nanos: AtomicU64,
 }
 
 /// Syncs of the core's logs, by the [`bucket`] of their length.
@@ -84,6 +85,8 @@ pub struct Reading {
     pub longest_turn: Duration,
     /// Times that the core made no progress for `CORE_FROZEN`.
     pub freezes: u64,
+    /// Estimated CPU time of the shards' turns and their peer connections.
+    pub ordering: Duration,
 }
 
 impl CoreStats {
@@ -122,6 +125,10 @@ impl CoreStats {
         self.syncs.0[bucket].load(Ordering::Relaxed)
     }
 
+    pub(super) fn add_ordering(&self, time: Duration) {
+        add(&self.own.ordering_nanos, time.as_nanos() as u64);
+    }
+
     /// Counts a batch of receives or sends.
     pub(super) fn count_ring_call(&self, operation_count: usize) {
         bump(&self.own.ring_calls);
@@ -140,6 +147,7 @@ impl CoreStats {
             stalls: own.stalls.load(Ordering::Relaxed),
             longest_turn: Duration::from_nanos(own.longest_turn_nanos.load(Ordering::Relaxed)),
             freezes: own.freezes.load(Ordering::Relaxed),
+            ordering: Duration::from_nanos(own.ordering_nanos.load(Ordering::Relaxed)),
         }
     }
 
@@ -243,6 +251,7 @@ mod tests {
         }
         stats.count_ring_call(7);
         let expected = Reading {
+            ordering: Duration::ZERO,
             ring_calls: 1,
             ring_operations: 7,
             mail: 0,

@@ -149,3 +149,19 @@ fn connection_moves() {
     };
     block_on(async { tokio::time::timeout(4 * TIME_MAX, test).await }).expect("no call hangs");
 }
+
+/// Goal: each member counts the time in which it orders writes.
+#[test]
+fn ordering_time_is_counted() {
+    let group = Group::start("ordering", &[]);
+    block_on(async {
+        let client = group.client(0).await;
+        for _ in 0..300 {
+            put(&client, "key", "value").await.expect("a put");
+        }
+    });
+    let series = "kontiki_core_ordering_seconds_total{core=\"0\"}";
+    for member in 0..3 {
+        crate::cluster::group::eventually(|| group.metric(member, series) > 0.0);
+    }
+}

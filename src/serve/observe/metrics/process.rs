@@ -12,6 +12,13 @@ const TICKS_PER_SECOND: f64 = 100.0;
 
 impl Sheet {
     pub(super) fn add_core_time(&mut self, core: usize, stats: &CoreStats) {
+        self.add(
+            COUNTER,
+            "kontiki_core_ordering_seconds_total",
+            "CPU time of a core's shards and their peer connections, estimated from a sample.",
+            &[("core", &core.to_string())],
+            stats.read().ordering.as_secs_f64(),
+        );
         if let Some(thread) = stats.thread()
             && let Some(seconds) =
                 cpu_seconds(&format!("/proc/self/task/{}/stat", thread.as_raw_nonzero()))
