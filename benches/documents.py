@@ -2,11 +2,13 @@
 """Measures Kontiki with the documents of a Kubernetes control plane.
 
     benches/documents.py writes target/release --etcd target/etcd/newest/etcd
+    benches/documents.py ordering target/release --etcd target/etcd/newest/etcd
     benches/documents.py state target/release
 
 `writes` saturates three members with the workload `kubernetes`, for Kontiki and etcd in turn. `state` fills one member with
 30 GB of documents, half of them history, within a budget of 8 GiB. It needs 12 GiB of memory, and 40 GB of disk.
-Both print CSV, and keep their data in TMPDIR.
+`ordering` measures the serial CPU time of a write at the leader: Kontiki's metric, and etcd's apply loop and commits of its
+backend, which share a lock. It needs Go, for etcd's profile. All print CSV, and keep their data in TMPDIR.
 """
 
 import argparse
@@ -18,7 +20,9 @@ import tempfile
 import time
 import urllib.request
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from itertools import product
 from pathlib import Path
 
 HOST = "127.0.0.75"
@@ -29,12 +33,15 @@ STATE_BYTES, BUDGET_BYTES = 30e9, 8 << 30
 PODS = "{{prefixes: [{{prefix: /registry/pods/, keys: {keys}, key-size: 55, value-size: 9.4kB-14.8kB, changed: 5.1%, \
 compression: 2.7, order: sequential, put: 1/s}}]}}"
 POD_BYTES = 12_100
+PUTS = "{{prefixes: [{{prefix: /values/, keys: 10000, value-size: {size}, put: 1/s}}]}}"
+ORDERING_SECONDS = 15
 
 
 class Member:
     def __init__(self, program: Path, home: Path, number: int, count: int, flags: list[str]) -> None:
-        self.url, peer = f"http://{HOST}:{number}2379", f"http://{HOST}:{number}2380"
-        cluster = ",".join(f"m{other}=http://{HOST}:{other}2380" for other in range(1, count + 1))
+        scheme = "https" if "--peer-auto-tls" in flags else "http"
+        self.url, peer = f"http://{HOST}:{number}2379", f"{scheme}://{HOST}:{number}2380"
+        cluster = ",".join(f"m{other}={scheme}://{HOST}:{other}2380" for other in range(1, count + 1))
         self.command = [
             *f"--name m{number} --initial-cluster {cluster} --log-level error".split(),
             *f"--listen-client-urls {self.url} --advertise-client-urls {self.url}".split(),
@@ -115,6 +122,56 @@ def measure_writes(programs: Path, etcd: Path, pairs: int) -> None:
                 print(f"{side},{pair},{writes / seconds:.0f},{cpu_us / writes:.0f},{written / writes:.0f}", flush=True)
 
 
+def serial_us_per_write(leader: Member, side: str) -> float:
+    """Measures a leader that is under load."""
+    revision = "etcd_debugging_mvcc_current_revision"
+    before = leader.metric(revision)
+    if side == "kontiki":
+        metric = 'kontiki_core_ordering_seconds_total{core="0"}'
+        begun = leader.metric(metric)
+        time.sleep(ORDERING_SECONDS)
+        return (leader.metric(metric) - begun) * 1e6 / (leader.metric(revision) - before)
+    with tempfile.NamedTemporaryFile() as profile:
+        urllib.request.urlretrieve(f"{leader.url}/debug/pprof/profile?seconds={ORDERING_SECONDS}", profile.name)
+        writes = leader.metric(revision) - before
+        flags = ["-top", "-unit=us", "-nodefraction=0", r"-focus=\.applyAll$|backend\)\.run$"]
+        top = subprocess.check_output(["go", "tool", "pprof", *flags, profile.name], text=True)
+    return float(re.findall(r"accounting for ([\d.]+)us", top)[0]) / writes
+
+
+def ordering_round(programs: Path, program: Path, side: str, workload: str, clients: str) -> float:
+    flags = [f"--quota-backend-bytes={BUDGET_BYTES}", "--peer-auto-tls", *(["--enable-pprof"] if side == "etcd" else [])]
+    with cluster(program, 3, flags) as members, ThreadPoolExecutor() as pool:
+        begun = time.monotonic()
+        run_load(programs, members, [workload, "--duration=1s"])
+        # The next run fills the keys and warms up again.
+        lead_seconds = time.monotonic() - begun
+        [leader] = [member for member in members if member.metric("etcd_server_is_leader")]
+        followers = [member for member in members if member is not leader]
+        targets = {"followers": followers, "leader": [leader], "all": members}[clients]
+        arguments = [workload, f"--duration={ORDERING_SECONDS + 4}s", "--in-flight=64", "--compact-every=10s"]
+        load = pool.submit(run_load, programs, targets, arguments)
+        time.sleep(lead_seconds)
+        if load.done():
+            sys.exit(f"the load has ended early: {load.exception()}")
+        serial_us = serial_us_per_write(leader, side)
+        load.result()
+        return serial_us
+
+
+def measure_ordering(programs: Path, etcd: Path, pairs: int) -> None:
+    print("values,clients,pair,kontiki_us_per_write,etcd_us_per_write")
+    with tempfile.TemporaryDirectory() as home:
+        workloads = {"documents": "kubernetes"}
+        for size in ("256", "4096"):
+            workloads[size] = f"{home}/{size}.yaml"
+            Path(workloads[size]).write_text(PUTS.format(size=size))
+        for (name, workload), clients, pair in product(workloads.items(), ("followers", "leader", "all"), range(pairs)):
+            ours = ordering_round(programs, programs / "kontiki", "kontiki", workload, clients)
+            theirs = ordering_round(programs, etcd, "etcd", workload, clients)
+            print(f"{name},{clients},{pair},{ours:.1f},{theirs:.1f}", flush=True)
+
+
 def measure_state(programs: Path, scale: float) -> None:
     keys = int(STATE_BYTES * scale / 2 / POD_BYTES)
     flags = [f"--memory-budget-bytes={BUDGET_BYTES * scale:.0f}", f"--quota-backend-bytes={2 * STATE_BYTES:.0f}"]
@@ -142,14 +199,16 @@ def measure_state(programs: Path, scale: float) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("part", choices=["writes", "state"])
+    parser.add_argument("part", choices=["writes", "ordering", "state"])
     parser.add_argument("programs", type=Path, help="directory with kontiki and kontiki-load")
     parser.add_argument("--etcd", type=Path, default=Path("target/etcd/newest/etcd"))
-    parser.add_argument("--pairs", type=int, default=5, help="pairs of rounds of `writes`")
+    parser.add_argument("--pairs", type=int, default=5, help="pairs of rounds of `writes` and `ordering`")
     parser.add_argument("--scale", type=float, default=1, help="factor for the size and the budget of `state`")
     arguments = parser.parse_args()
     if arguments.part == "writes":
         measure_writes(arguments.programs, arguments.etcd, arguments.pairs)
+    elif arguments.part == "ordering":
+        measure_ordering(arguments.programs, arguments.etcd, arguments.pairs)
     else:
         measure_state(arguments.programs, arguments.scale)
 
