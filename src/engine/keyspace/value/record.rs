@@ -342,11 +342,7 @@ impl Record {
         let prefix = &prefix[..words.prefix_bytes()];
         let has_checksum = form != Form::Plain || value_bytes >= DIFFERENCE_VALUE_BYTES_MIN;
         let size = prefix.len() + value_bytes + usize::from(has_checksum) * CHECKSUM_BYTES;
-        // Only a fully optimised build turns triomphe's loop over an iterator into one call.
-        let mut record = match cfg!(debug_assertions) {
-            true => ThinArc::from_header_and_slice(words, &vec![0; size]),
-            false => ThinArc::from_header_and_iter(words, (0..size).map(|_| 0)),
-        };
+        let mut record = ThinArc::from_header_and_iter(words, (0..size).map(|_| 0));
         record.with_arc_mut(|record| {
             let bytes = Arc::get_mut(record).expect("no other handle exists");
             let (before, rest) = bytes.slice_mut().split_at_mut(prefix.len());
