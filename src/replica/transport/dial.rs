@@ -19,7 +19,6 @@ use kontiki_host::clock::Clock;
 use kontiki_runtime::io::dns::resolve;
 use kontiki_runtime::io::executor::{Elapsed, Queue, sleep, spawn_local, timeout};
 use kontiki_runtime::io::net::TcpStream;
-use kontiki_runtime::io::ordering::ordering;
 
 use super::Shared;
 use super::greet::{GreetError, Greeted, complain_of_link, greet};
@@ -121,7 +120,7 @@ pub(super) async fn dial(shared: Rc<Shared>, peer: MemberId, path: Path) {
             Step::Greeted(Some(greeted)) => {
                 let serving = serve(Rc::clone(&dialer.shared), greeted);
                 // The table closes the connection when it forgets the peer.
-                spawn_local(Queue::Connections, ordering(serving)).detach();
+                spawn_local(Queue::Connections, serving).detach();
             }
             Step::Connected(None) | Step::Greeted(None) => {}
         }

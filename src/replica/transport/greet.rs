@@ -14,7 +14,6 @@ use kontiki_engine::shard::event::PeerMessage;
 use kontiki_runtime::io::executor::{Elapsed, Queue, sleep, spawn_local, timeout};
 use kontiki_runtime::io::mailbox;
 use kontiki_runtime::io::net::{Accepted, Listener};
-use kontiki_runtime::io::ordering::ordering;
 
 use super::hello::{HELLO_BYTES, Hello, HelloError, Path, Refusal, Reply};
 use super::join::{self, ClusterView};
@@ -220,7 +219,7 @@ pub(super) async fn take_arrivals(shared: Weak<Shared>, mut arrivals: mailbox::R
         && let Some(shared) = shared.upgrade()
     {
         let serve = serve(shared, socket.settle(), address, hello);
-        spawn_local(Queue::Connections, ordering(serve)).detach();
+        spawn_local(Queue::Connections, serve).detach();
     }
 }
 
@@ -245,7 +244,7 @@ async fn welcome(shared: Rc<Shared>, unknown: Unknown, accepted: Accepted) {
         .filter(|_| shard != shared.own.shard)
         .cloned();
     let Some(other) = other else {
-        return ordering(serve(shared, socket, address, hello)).await;
+        return serve(shared, socket, address, hello).await;
     };
     // Ignore errors: the connection is closed, and the peer tries again.
     let _passed = other.send(Arrival {

@@ -420,7 +420,7 @@ impl Link {
     ) -> LinkError {
         let writer = spawn_local(Queue::Connections, ordering(Rc::clone(self).write()));
         let watcher = spawn_local(Queue::Connections, Rc::clone(self).watch());
-        let error = self.read(receiver, buffer, inbox).await;
+        let error = ordering(self.read(receiver, buffer, inbox)).await;
         self.close();
         self.long_frame.take();
         drop((writer, watcher));

@@ -40,7 +40,7 @@ pub async fn ordering<T>(future: impl Future<Output = T>) -> T {
     .await
 }
 
-/// Runs other tasks inside a poll, which their time does not count for.
+/// Runs other tasks inside a poll, and leaves their time out of that poll's measurement.
 pub(super) fn excluding(tasks: impl FnOnce()) {
     let Some(before) = EXCLUDED.take() else {
         return tasks();
