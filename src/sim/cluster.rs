@@ -16,6 +16,7 @@ use kontiki_engine::shard::event::{
     Answer, CheckpointRead, ClientRequest, Effects, Event, KnownMembers, LogRead, Refusal, Response,
 };
 use kontiki_engine::shard::peer_queue::Path;
+use kontiki_engine::shard::workers::WorkerJob;
 use kontiki_engine::wal::SegmentSequence;
 
 use super::Options;
@@ -92,6 +93,8 @@ pub(super) enum Next {
     /// The checkpoint thread has done its oldest write.
     CheckpointWritten(usize, u32),
     CheckpointRead(usize, u32, Box<CheckpointRead>),
+    /// A worker runs this job.
+    Job(usize, u32, Box<WorkerJob>),
     /// The watches of a process get what has arrived for them.
     Watches(usize, u32),
     /// Clients that watch leave and resume.
@@ -165,6 +168,7 @@ pub(super) struct Cluster {
     pub(super) network_dice: Dice,
     /// Dice for broken connections and lasting faults.
     pub(super) link_dice: Dice,
+    pub(super) worker_dice: Dice,
     pub(super) workload: Workload,
     pub(super) watchers: Watchers,
     pub(super) v2: Option<V2Clients>,
@@ -252,6 +256,7 @@ impl Cluster {
             flood: Flood::default(),
             network_dice: Dice::new(seed, 4),
             link_dice: Dice::new(seed, 12),
+            worker_dice: Dice::new(seed, 41),
             replicas,
             everything,
             history,
@@ -366,6 +371,7 @@ impl Cluster {
                 process.shard.set_wall_time(Duration::from_nanos(now.0));
                 let memory_used_bytes = process.memory_used_bytes(now);
                 self.measure_heap(member, memory_used_bytes);
+                self.choose_offloading(member);
                 self.hand_in(member, Event::Tick { memory_used_bytes })?;
                 self.report_checkpoint_room(member)
             }
@@ -449,6 +455,7 @@ impl Cluster {
                 let bytes = self.members[member].disk.read_checkpoint(&read);
                 self.hand_in(member, Event::CheckpointRead { read: *read, bytes })
             }
+            Next::Job(member, life, job) => self.run_job(member, life, *job),
             Next::Watches(member, life) => self.serve_watches(member, life),
             Next::Watchers => {
                 self.move_watchers();
@@ -575,6 +582,7 @@ impl Cluster {
             | Next::Silent(member, _)
             | Next::Request(member, ..)
             | Next::Answered(member, ..)
+            | Next::Job(member, ..)
             | Next::Watches(member, _)
             | Next::CheckpointWritten(member, _)
             | Next::CheckpointRead(member, ..)

@@ -42,6 +42,7 @@ kinds! {
     CheckpointRead,
     CheckpointFailed,
     CheckpointRoom,
+    JobDone,
     Continue,
     HandOver,
     Stop,

@@ -66,6 +66,8 @@ statistics! {
     differences,
     /// Versions that members packed.
     packed,
+    /// Jobs that workers ran.
+    worker_jobs,
     /// Members that died.
     crashes,
     /// Members that started.

@@ -72,7 +72,7 @@ const fn multiply(mut first: u32, mut second: u32) -> u32 {
 }
 
 /// A CRC-32C over several slices, as if they were one.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Crc32c(Digest);
 
 impl Crc32c {

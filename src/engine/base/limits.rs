@@ -182,6 +182,8 @@ pub const CHECKPOINT_RESERVE_HEADROOM_BYTES: u64 = 8 * MIB;
 pub const CHECKPOINT_RETRY_SECONDS: u64 = 10;
 /// Blocks of a checkpoint that wait for the disk.
 pub const CHECKPOINT_BLOCKS_WAITING_MAX: usize = 16;
+/// Blocks that a worker encodes in one job. The shard gathers the handles of the next job meanwhile.
+pub const CHECKPOINT_JOB_BLOCKS: usize = 16;
 /// Largest value in a checkpoint. Only etcd's data brings values that exceed an entry: no write here can make them.
 pub const IMPORTED_VALUE_BYTES_MAX: u64 = 64 * MIB;
 /// Largest key with its value, in a checkpoint or a snapshot, and room for the fields around them.

@@ -156,6 +156,8 @@ pub enum Defect {
     OldCopyVotes,
     /// A version is packed against an uncommitted one, which a truncation may take away.
     PackedAgainstUncommitted,
+    /// The result of a job replaces the next version of its key, after a compaction has taken its own.
+    StaleResultAccepted,
 }
 
 impl Defect {
@@ -240,6 +242,7 @@ impl Defect {
         Defect::ResumesWithoutLimit,
         Defect::OldCopyVotes,
         Defect::PackedAgainstUncommitted,
+        Defect::StaleResultAccepted,
     ];
 }
 

@@ -154,6 +154,11 @@ impl Reader {
         self.memory = Some(memory);
     }
 
+    /// Returns the keyspace so far, for the jobs of its packing.
+    pub(crate) fn keyspace_mut(&mut self) -> Option<&mut Keyspace> {
+        self.state.as_mut().map(StateBuilder::keyspace_mut)
+    }
+
     /// Packs the values so far for the rest of the slice, as far as the memory needs it. Returns whether more is left: the
     /// next block should wait then.
     pub fn pack(&mut self, steps: &mut Steps) -> bool {

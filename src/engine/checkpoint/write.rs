@@ -1,18 +1,18 @@
 //! From a keyspace to blocks, in slices.
 //!
-//! Holds one block and one version in memory, never more. Must never wait: the caller asks for the next
-//! block when it has room for one, and gives the steps it may take.
+//! The walk gathers a part of rows and handles, and a job encodes it: here, a block at a time, or on a worker. Must never
+//! wait: the caller takes a block when it has room for one, and gives the steps that the writer may take.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::base::checksum::Crc32c;
-use crate::base::limits::{CHECKPOINT_BLOCK_BYTES, CHECKPOINT_ROW_BYTES_MAX};
+use crate::base::limits::{CHECKPOINT_BLOCK_BYTES, CHECKPOINT_JOB_BLOCKS};
+use crate::checkpoint::encode::{EncodeJob, Encoded, Part, Stream};
 use crate::checkpoint::format::{
-    BLOCK_HEADER_BYTES, End, LEASES_PER_ROW, Origin, Row, Sink, TABLE_LEASES, TABLE_V2, open_block,
-    put_lease, seal_block, write_end, write_header, write_row, write_version,
+    LEASES_PER_ROW, Origin, Row, TABLE_LEASES, TABLE_V2, open_block, put_lease, write_header,
 };
 use crate::keyspace::Keyspace;
 use crate::keyspace::steps::Steps;
@@ -66,79 +66,17 @@ pub struct Writer {
     leases: Vec<u8>,
     leases_count: usize,
     has_leases: bool,
-    stream: Stream,
+    /// Items that were gathered since the last job.
+    part: Part,
+    /// `None` while a job has it, and after the last part or a corrupt value.
+    stream: Option<Stream>,
+    owner: Arc<()>,
+    /// Blocks that the caller has yet to take: those of at most two parts.
+    blocks: VecDeque<Block>,
+    offloads: bool,
+    size_bytes: u64,
+    corrupt_revision: Option<i64>,
     ended: bool,
-}
-
-/// The stream as far as it is not handed out yet.
-#[derive(Default)]
-struct Stream {
-    /// Blocks with room for their headers. All but the last are full.
-    blocks: VecDeque<Vec<u8>>,
-    next_ordinal: u32,
-    blocks_bytes: u64,
-    /// Checksum of the blocks that were taken.
-    checksum: Crc32c,
-    end: End,
-}
-
-impl Sink for Stream {
-    fn put(&mut self, mut bytes: &[u8]) {
-        while !bytes.is_empty() {
-            match self.blocks.back_mut() {
-                Some(block) if block.len() < CHECKPOINT_BLOCK_BYTES => {
-                    let (now, later) =
-                        bytes.split_at(bytes.len().min(CHECKPOINT_BLOCK_BYTES - block.len()));
-                    block.extend_from_slice(now);
-                    bytes = later;
-                }
-                _ => {
-                    let mut block = Vec::with_capacity(CHECKPOINT_BLOCK_BYTES);
-                    block.resize(BLOCK_HEADER_BYTES, 0);
-                    self.blocks.push_back(block);
-                }
-            }
-        }
-    }
-}
-
-impl Stream {
-    fn add_row(&mut self, row: &Row) {
-        let size = row.bytes.len();
-        assert!(size <= CHECKPOINT_ROW_BYTES_MAX, "a row of {size} bytes");
-        write_row(row, self);
-        self.end.rows += 1;
-    }
-
-    fn add_end(&mut self) {
-        let (mut end, mut checksum) = (std::mem::take(&mut self.end), self.checksum.clone());
-        for block in &self.blocks {
-            checksum.update(&block[BLOCK_HEADER_BYTES..]);
-        }
-        end.checksum = checksum.finish();
-        write_end(&end, self);
-    }
-
-    fn has_block(&self) -> bool {
-        self.blocks
-            .front()
-            .is_some_and(|block| block.len() == CHECKPOINT_BLOCK_BYTES)
-    }
-
-    /// The next full block, or the rest as the last one.
-    fn take_block(&mut self, is_last: bool) -> Block {
-        let mut block = self.blocks.pop_front().expect("the caller has looked");
-        self.checksum.update(&block[BLOCK_HEADER_BYTES..]);
-        let ordinal = self.next_ordinal;
-        seal_block(&mut block, ordinal, is_last);
-        self.next_ordinal += 1;
-        self.blocks_bytes += block.len() as u64;
-        Block {
-            ordinal,
-            bytes: Bytes::from(block),
-            is_last,
-        }
-    }
 }
 
 impl Writer {
@@ -146,24 +84,34 @@ impl Writer {
     /// versions, as they were there.
     ///
     /// # Panics
-    /// If a row is larger than [`CHECKPOINT_ROW_BYTES_MAX`]: the shard cuts its tables into rows.
+    /// If a row is larger than `CHECKPOINT_ROW_BYTES_MAX`: the shard cuts its tables into rows.
     #[must_use]
     pub fn new(origin: Origin, walk: StateWalk, rows: &[Row]) -> Writer {
         assert_eq!(origin.mark, walk.mark(), "another walk than the origin's");
         let mut stream = Stream::default();
         write_header(&origin, walk.shows_packed(), &mut stream);
-        for row in rows {
-            stream.add_row(row);
-        }
+        let mut part = Part::default();
+        rows.iter().for_each(|row| part.add_row(row.clone()));
         Writer {
             origin,
             walk,
             leases: Vec::new(),
             leases_count: 0,
             has_leases: false,
-            stream,
+            part,
+            owner: Arc::clone(&stream.owner),
+            stream: Some(stream),
+            blocks: VecDeque::new(),
+            offloads: false,
+            size_bytes: 0,
+            corrupt_revision: None,
             ended: false,
         }
+    }
+
+    /// Sets whether [`Writer::run`] leaves its jobs to the caller.
+    pub fn set_offloading(&mut self, offloads: bool) {
+        self.offloads = offloads;
     }
 
     /// Returns the origin of the state.
@@ -178,65 +126,130 @@ impl Writer {
         self.ended
     }
 
-    /// See [`StateWalk::corrupt_revision`].
+    /// Returns the main revision of a value that has changed in memory. The checkpoint then never ends.
     #[must_use]
     pub fn corrupt_revision(&self) -> Option<i64> {
-        self.walk.corrupt_revision()
+        self.corrupt_revision
     }
 
     /// Bytes of the blocks handed out so far.
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
-        self.stream.blocks_bytes
+        self.size_bytes
     }
 
-    /// The next block; `None` when the slice ended before, or when there is none.
+    /// Returns the next block, for a caller without workers. `None` when the slice ended before, or when there is none.
     #[must_use]
     pub fn next_block(&mut self, keyspace: &mut Keyspace, steps: &mut Steps) -> Option<Block> {
-        if self.ended || !self.take_leases(keyspace, steps) {
+        while self.has_work() && !steps.spent() {
+            assert!(self.run(keyspace, steps).is_none(), "a job for a worker");
+        }
+        self.take_block()
+    }
+
+    /// Returns whether [`Writer::run`] would get further.
+    #[must_use]
+    pub fn has_work(&self) -> bool {
+        self.can_encode() || self.offloads && self.can_gather()
+    }
+
+    #[must_use]
+    pub fn has_block(&self) -> bool {
+        !self.blocks.is_empty()
+    }
+
+    pub fn take_block(&mut self) -> Option<Block> {
+        let block = self.blocks.pop_front()?;
+        self.size_bytes += block.bytes.len() as u64;
+        self.ended = block.is_last;
+        Some(block)
+    }
+
+    /// Gathers items for the rest of the slice, and encodes them. A writer that offloads returns the job of each full part.
+    #[must_use]
+    pub fn run(&mut self, keyspace: &mut Keyspace, steps: &mut Steps) -> Option<EncodeJob> {
+        if self.can_gather() {
+            self.gather(keyspace, steps);
+        }
+        if !self.can_encode() || self.offloads && self.can_gather() {
             return None;
         }
-        let stream = &mut self.stream;
-        while !stream.has_block()
-            && let Some(item) = self.walk.next_v2_item()
-        {
+        let job = EncodeJob {
+            stream: self.stream.take()?,
+            part: std::mem::take(&mut self.part),
+        };
+        if self.offloads {
+            return Some(job);
+        }
+        self.accept(job.run());
+        // The checksums of the blocks.
+        let size_bytes = self.blocks.iter().map(|block| block.bytes.len()).sum();
+        steps.take_many(Steps::of_bytes(size_bytes));
+        None
+    }
+
+    /// Takes the result of a job, unless it belongs to another checkpoint.
+    pub fn accept(&mut self, Encoded { stream, blocks }: Encoded) {
+        match blocks {
+            _ if !Arc::ptr_eq(&stream.owner, &self.owner) => {}
+            Ok(blocks) => {
+                self.stream = blocks.last().is_none_or(|it| !it.is_last).then_some(stream);
+                self.blocks.extend(blocks);
+            }
+            Err(revision) => self.corrupt_revision = Some(revision),
+        }
+    }
+
+    /// Returns the blocks of a full part.
+    fn part_blocks(&self) -> usize {
+        match self.offloads {
+            true => CHECKPOINT_JOB_BLOCKS,
+            false => 1,
+        }
+    }
+
+    fn can_gather(&self) -> bool {
+        !self.walk.is_done() && self.part.size_bytes < self.part_blocks() * CHECKPOINT_BLOCK_BYTES
+    }
+
+    fn can_encode(&self) -> bool {
+        self.stream.is_some() && self.blocks.len() < self.part_blocks()
+    }
+
+    fn gather(&mut self, keyspace: &mut Keyspace, steps: &mut Steps) {
+        if !self.take_leases(keyspace, steps) {
+            return;
+        }
+        let size_bytes_max = self.part_blocks() * CHECKPOINT_BLOCK_BYTES;
+        let (part, offloads) = (&mut self.part, self.offloads);
+        while let Some(item) = self.walk.next_v2_item() {
             let bytes = item.to_row();
             steps.take_many(V2_ITEM_STEPS + Steps::of_bytes(bytes.len()));
-            stream.add_row(&Row {
+            part.add_row(Row {
                 table: TABLE_V2,
                 bytes,
             });
-            if steps.spent() {
-                return None;
+            if steps.spent() || part.size_bytes >= size_bytes_max {
+                return;
             }
         }
-        if !stream.has_block() && !self.walk.is_done() {
-            self.walk.run(keyspace, steps, &mut |version, form| {
-                write_version(&version, form, stream);
-                stream.end.versions += 1;
-                if stream.has_block() {
-                    ControlFlow::Break(())
-                } else {
-                    ControlFlow::Continue(())
-                }
-            });
-            if self.walk.is_done() {
-                stream.add_end();
+        self.walk.run(keyspace, steps, |version, steps| {
+            if !offloads {
+                steps.take_many(version.show_steps());
             }
-        }
-        let is_last = self.walk.is_done() && stream.blocks.len() == 1;
-        if !is_last && !stream.has_block() {
-            return None;
-        }
-        steps.take_many(Steps::of_bytes(stream.blocks[0].len() - BLOCK_HEADER_BYTES));
-        self.ended = is_last;
-        Some(stream.take_block(is_last))
+            part.add_version(version);
+            match part.size_bytes >= size_bytes_max {
+                true => ControlFlow::Break(()),
+                false => ControlFlow::Continue(()),
+            }
+        });
+        part.is_last = self.walk.is_done();
     }
 
     /// Adds the leases, which stand between the other rows and the versions. Returns whether all are there.
     fn take_leases(&mut self, keyspace: &mut Keyspace, steps: &mut Steps) -> bool {
         while !self.has_leases {
-            if !steps.take() {
+            if !(self.can_gather() && steps.take()) {
                 return false;
             }
             let lease = self.walk.next_lease(keyspace);
@@ -247,7 +260,7 @@ impl Writer {
             let is_whole = self.leases_count == LEASES_PER_ROW || lease.is_none();
             if is_whole && self.leases_count > 0 {
                 self.leases_count = 0;
-                self.stream.add_row(&Row {
+                self.part.add_row(Row {
                     table: TABLE_LEASES,
                     bytes: std::mem::take(&mut self.leases),
                 });

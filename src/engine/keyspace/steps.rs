@@ -13,6 +13,8 @@ pub const DIFFERENCE_STEPS: usize = 12;
 pub const REBUILD_STEPS: usize = 4;
 /// To expand a value that is packed alone, beside what [`Steps::of_bytes`] says of it. Each link of a chain adds half of both.
 pub const EXPAND_STEPS: usize = 2;
+/// To take the handles of a version for a worker.
+pub const HANDLE_STEPS: usize = 2;
 /// To write a tombstone, beside what it pays for reclaim.
 pub const DELETE_STEPS: usize = 3;
 /// To take back a version, for a truncation.

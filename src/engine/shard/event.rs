@@ -19,6 +19,7 @@ pub use super::request::{
 pub use super::state::migration::{
     Migration, MigrationPhase, MigrationRefusal, MigrationStep, NEVER_WHOLE,
 };
+use super::workers::{WorkerJob, WorkerResult};
 use crate::base::limits::CHECKPOINT_BLOCK_BYTES;
 use crate::base::{FeatureLevel, Incarnation, Index, Instant, MemberId, ShardId, Term};
 use crate::checkpoint::{Block, CheckpointError, CheckpointId, Source};
@@ -102,6 +103,8 @@ pub enum Event<'a> {
     CheckpointFailed,
     /// Whether the disk has room for a checkpoint of [`crate::shard::Shard::next_checkpoint_bytes`].
     CheckpointRoom(bool),
+    /// Result of one of [`Effects::jobs`].
+    JobDone(WorkerResult),
     /// The shard said that it has work left ([`crate::shard::Shard::has_work`]).
     Continue,
     /// The member is about to stop: if it leads, it hands over. It still takes requests.
@@ -117,6 +120,8 @@ pub struct Effects {
     pub log: Vec<LogEffect>,
     /// For the files of checkpoints, in this order. Nothing of the other effects waits for them.
     pub checkpoint: Vec<CheckpointEffect>,
+    /// For workers, in any order: run each, then [`Event::JobDone`].
+    pub jobs: Vec<WorkerJob>,
     /// For clients, in any order between connections and in this order on one connection. None of
     /// them promises anything that is not yet durable.
     pub answers: Vec<Answer>,
@@ -150,6 +155,7 @@ impl Effects {
             answers: _,
             messages: _,
             checkpoint,
+            jobs,
             questions,
             admission,
             log_reads,
@@ -158,7 +164,7 @@ impl Effects {
             notices,
             end,
         } = self;
-        (checkpoint.len() | questions.len() | log_reads.len() | notices.len()) != 0
+        (checkpoint.len() | jobs.len() | questions.len() | log_reads.len() | notices.len()) != 0
             || admission.is_some()
             || known_members.is_some()
             || store_level.is_some()

@@ -29,6 +29,7 @@ pub mod restart;
 mod upkeep;
 mod view;
 pub mod watch;
+pub mod workers;
 
 use std::time::Duration;
 
@@ -181,6 +182,8 @@ pub struct Shard {
     /// Reason why this member must not go on.
     end: Option<EndReason>,
     stopping: bool,
+    /// Whether the driver has workers for jobs.
+    offloads: bool,
     counts: figures::Counts,
     activity: Activity,
 }
@@ -291,6 +294,7 @@ impl Shard {
             notices: Vec::new(),
             end,
             stopping: false,
+            offloads: false,
             counts: figures::Counts::default(),
             activity: Activity::default(),
         }
@@ -392,6 +396,7 @@ impl Shard {
             Event::CheckpointRoom(has_room) => {
                 self.storage.space.lacks_checkpoint = !has_room;
             }
+            Event::JobDone(result) => self.job_done(result, steps),
             Event::Continue => self.take_bulk_writes(false, now),
             Event::HandOver => {
                 self.group.preference.is_leaving = true;
@@ -424,6 +429,7 @@ impl Shard {
     fn tick(&mut self, memory_used_bytes: u64, now: Instant, effects: &mut Effects) {
         self.memory_measured(memory_used_bytes, now);
         self.plan_packing();
+        self.plan_offloading();
         self.storage.checkpoints.tick(now);
         self.requests.forwards.tick();
         self.delays.tick(&self.raft, now);

@@ -8,6 +8,7 @@ use super::activity::Kind;
 use super::event::{Effects, LogEffect, PeerMessage, Refusal};
 use super::group::consensus::IncomingEntries;
 use super::requests::origin::Origin;
+use super::workers::take_pack_jobs;
 use crate::base::limits::{
     RECLAIM_UNPAID_CHANGES_MAX, SLICE_AWAITED_CHECKPOINT_STEPS, SLICE_CHECKPOINT_STEPS,
     SLICE_READS_STEPS, SLICE_RECLAIM_STEPS,
@@ -54,7 +55,7 @@ impl Shard {
             self.limit_snapshots(now);
         }
         steps.put_back(for_packing);
-        self.state.pack(steps);
+        self.state.pack(steps, &mut effects.jobs);
         steps.put_back(for_checkpoint);
         self.drive_checkpoints(now, steps, effects);
         if self.group.compare.is_some() {
@@ -139,6 +140,9 @@ impl Shard {
         self.drive_transfers(now);
         if self.storage.checkpoints.incoming.is_receiving() {
             self.receive_checkpoint(now, steps);
+            if let Some(received) = self.storage.checkpoints.incoming.keyspace_mut() {
+                take_pack_jobs(received, &mut effects.jobs);
+            }
         }
         self.write_checkpoint(steps, effects);
         self.release_log(now, effects);

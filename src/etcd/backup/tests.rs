@@ -164,10 +164,13 @@ fn bucket(snapshot: &[u8], name: &str) -> Vec<(Vec<u8>, Vec<u8>)> {
 /// Returns the bucket `key` by the walk of a checkpoint.
 fn walked_versions(keyspace: &mut Keyspace) -> Vec<(Vec<u8>, Vec<u8>)> {
     let (mut walk, mut items) = (StateWalk::new(keyspace), Vec::new());
-    walk.run(keyspace, &mut Steps::new(usize::MAX), &mut |version, _| {
-        let mut record = Vec::new();
-        Record::of(&version).write(&mut record);
-        items.push((RecordKey::of(&version).to_bytes().to_vec(), record));
+    walk.run(keyspace, &mut Steps::new(usize::MAX), |version, _| {
+        let item = version.show(|version, _| {
+            let mut record = Vec::new();
+            Record::of(&version).write(&mut record);
+            (RecordKey::of(&version).to_bytes().to_vec(), record)
+        });
+        items.push(item.expect("an intact value"));
         ControlFlow::Continue(())
     });
     items.sort();

@@ -198,6 +198,7 @@ async fn recover_shard(
         clock: shared.clock,
         stats: &core.stats,
         memory_budget_bytes: settings.memory_budget_bytes,
+        core_count: shared.mail.len(),
     };
     let group = GroupRecord {
         known: settings.known.clone(),

@@ -26,6 +26,7 @@ use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::shard::Shard;
 use kontiki_engine::shard::event::{Answer, ClientRequest, Effects, EndReason, Event};
 use kontiki_engine::shard::feed::Feed;
+use kontiki_engine::shard::workers::WorkerResult;
 use kontiki_engine::wal::{self, SegmentSequence};
 use kontiki_host::clock::Clock;
 use kontiki_runtime::io::executor::{Queue, Sleep, poll_timer, run_first, sleep, yield_if_needed};
@@ -50,6 +51,7 @@ use super::scrub::Scrubbed;
 use super::tick::Tick;
 use super::timing::Timing;
 use super::waits::Waits;
+use super::workers::Workers;
 use crate::limits::FEED_STEPS;
 
 /// Pause of background work during a commit. The log's thread shares the core's CPU, and may have no better priority.
@@ -145,6 +147,7 @@ struct Gathered {
     done: VecDeque<LogDone<LogBytes>>,
     prepared: VecDeque<DiskResponse>,
     checkpoint: VecDeque<CheckpointResponse>,
+    results: VecDeque<WorkerResult>,
     /// Set when the shard's deadline has passed between two ticks.
     deadline: bool,
     more: bool,
@@ -181,6 +184,7 @@ pub struct Turns {
     waits: Waits,
     notes: NoteTaker,
     heap: HeapMeter,
+    workers: Workers,
     /// Whether this member has begun to serve clients.
     serving: bool,
     /// Whether all cores were told that this member was removed.
@@ -225,6 +229,7 @@ impl Turns {
             waits: Waits::default(),
             notes: NoteTaker::default(),
             heap: HeapMeter::default(),
+            workers: Workers::new(core.cores.len()),
             serving: false,
             removal_told: false,
             stopped_at: None,
@@ -333,6 +338,10 @@ impl Turns {
             gathered.done.push_back(done);
             ready = true;
         }
+        while let Poll::Ready(Some(result)) = self.workers.poll_result(cx) {
+            gathered.results.push_back(result);
+            ready = true;
+        }
         ready |= self.tick.poll_overdue(cx);
         ready |= self.group.poll_gather(cx);
         if self.group.poll_deadline(cx) {
@@ -378,6 +387,9 @@ impl Turns {
         self.hand_in_log(now, steps);
         if !self.gathered.checkpoint.is_empty() {
             self.hand_in_checkpoints(now, steps);
+        }
+        while let Some(result) = self.gathered.results.pop_front() {
+            self.hand_in(Event::JobDone(result), now, steps);
         }
         if std::mem::take(&mut self.gathered.deadline) || tick {
             self.hand_in_periodic(tick, now, steps);
@@ -505,6 +517,8 @@ impl Turns {
     fn hand_in_periodic(&mut self, tick: bool, now: Instant, steps: &mut Steps) {
         if tick {
             self.measure_memory(now);
+            let offloads = self.workers.are_needed(&self.core.stats, now);
+            self.core.shard.set_offloading(offloads);
             self.core.shard.set_log_room(self.core.disk.room_bytes());
             let retransmission_ms = kontiki_runtime::io::retransmission::shortest_ms();
             self.core.shard.set_retransmission_ms(retransmission_ms);

@@ -22,3 +22,4 @@ pub mod scrub;
 mod tick;
 mod timing;
 mod waits;
+mod workers;

@@ -5,10 +5,12 @@
 //! is synced before any index counts as durable.
 
 use std::fs::File;
+use std::future::poll_fn;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
+use std::task::{Context, Poll, Waker};
 
 use kontiki_datadir::checkpoint::{Loaded, Unusable, load_newest};
 use kontiki_datadir::cut::{cut_log, record_cut, set_checkpoints_aside, was_ever_cut};
@@ -35,6 +37,7 @@ use kontiki_runtime::io::mailbox::{Sender, mailbox};
 use kontiki_runtime::io::stats::CoreStats;
 
 use super::heap_meter::HeapMeter;
+use super::workers::Workers;
 
 /// Pieces of a log that travel together from the walking thread to the core.
 const RECOVERY_BATCH_PIECES_MAX: usize = 1_024;
@@ -155,13 +158,20 @@ pub struct Turns<'a> {
     /// Counters of the core.
     pub stats: &'a CoreStats,
     pub memory_budget_bytes: u64,
+    /// Cores of the member.
+    pub core_count: usize,
 }
 
 impl Turns<'_> {
-    fn apply(&self, replayer: &mut Replayer, meter: &mut HeapMeter) -> bool {
+    fn apply(&self, replayer: &mut Replayer, meter: &mut HeapMeter, workers: &mut Workers) -> bool {
         let now = self.clock.now();
         self.stats.turn_begin(now);
+        let cx = &mut Context::from_waker(Waker::noop());
+        while let Poll::Ready(Some(result)) = workers.poll_result(cx) {
+            replayer.job_done(result);
+        }
         let done = meter.replay(replayer, self.memory_budget_bytes, now);
+        replayer.jobs.drain(..).for_each(|job| workers.start(job));
         self.stats.turn_end(self.clock.now());
         done
     }
@@ -408,19 +418,27 @@ async fn replay(
     let directory = directory.to_owned();
     let work = move || walk(&directory, recovery, &sender, &applied);
     spawn_background("recovery", work).map_err(RecoveryError::Thread)?;
-    let mut meter = HeapMeter::default();
+    let (mut meter, mut workers) = (HeapMeter::default(), Workers::new(turns.core_count));
+    if workers.exist() {
+        replayer.offload(turns.memory_budget_bytes);
+    }
     loop {
         let message = receiver.receive().await;
         match message.expect("the thread reports before it ends") {
             Walk::Found(batch) => {
                 replayer.take(batch.pieces);
-                while !turns.apply(replayer, &mut meter) {
+                while !turns.apply(replayer, &mut meter, &mut workers) {
                     yield_to_io().await;
                 }
                 // The thread ends before the last batches are applied.
                 let _ = report.send(batch.size_bytes);
             }
-            Walk::Done(result) => return Ok((*result)?),
+            Walk::Done(result) => {
+                while let Some(result) = poll_fn(|cx| workers.poll_result(cx)).await {
+                    replayer.job_done(result);
+                }
+                return Ok((*result)?);
+            }
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Pools of background threads, for work that needs milliseconds of CPU: hashes of passwords, handshakes, JSON.
 //!
 //! Each kind of work has a pool of its own, so that a flood of one kind does not delay the others. The threads start with
-//! the first job. There is one for each CPU, with the priority of the cores: a lower share would let logins and handshakes
-//! time out beside other busy processes.
+//! the first job. By default there is one for each CPU, with the priority of the cores: a lower share would let logins
+//! and handshakes time out beside other busy processes.
 
 use std::sync::{Arc, OnceLock};
 
@@ -15,6 +15,9 @@ use crate::limits::POOL_JOBS_MAX;
 /// Threads of one pool.
 const POOL_THREADS_MAX: usize = 8;
 
+/// Gives a thread half the weight of a core. With much less, other busy processes would starve it.
+const YIELDING_NICENESS: i32 = 3;
+
 type Job = Box<dyn FnOnce() + Send>;
 
 /// Threads with one queue, shared by all cores.
@@ -22,6 +25,9 @@ type Job = Box<dyn FnOnce() + Send>;
 pub struct Pool {
     name: &'static str,
     own_cpu: OwnCpu,
+    threads_max: usize,
+    /// Increase of the threads' nice value.
+    niceness: i32,
     jobs: OnceLock<Sender<Job>>,
 }
 
@@ -40,7 +46,18 @@ impl Pool {
         Pool {
             name,
             own_cpu,
+            threads_max: POOL_THREADS_MAX,
+            niceness: 0,
             jobs: OnceLock::new(),
+        }
+    }
+
+    /// Returns a pool for work that no client waits for. Its threads yield to the cores.
+    pub fn yielding(name: &'static str, threads_max: usize) -> Pool {
+        Pool {
+            threads_max,
+            niceness: YIELDING_NICENESS,
+            ..Pool::with_own_cpu(name, OwnCpu::Avoided)
         }
     }
 
@@ -92,9 +109,11 @@ impl Pool {
 
     fn start(&self) -> Sender<Job> {
         let (sender, jobs) = bounded::<Job>(POOL_JOBS_MAX);
-        for _ in 0..Pool::thread_count() {
-            let jobs = jobs.clone();
+        for _ in 0..Pool::thread_count().min(self.threads_max) {
+            let (jobs, niceness) = (jobs.clone(), self.niceness);
             let started = spawn(self.name, self.own_cpu, move || {
+                // If the kernel refuses, the thread keeps the priority of the cores.
+                let _lowered = rustix::process::nice(niceness);
                 jobs.iter().for_each(|job| job())
             });
             if let Err(error) = started {

@@ -9,6 +9,7 @@ mod life;
 mod perform;
 mod recovery;
 mod stops;
+mod workers;
 pub(crate) mod writes;
 
 use std::collections::{BTreeSet, VecDeque};

@@ -271,6 +271,9 @@ impl Cluster {
                 self.send(number, to, message);
             }
         }
+        for job in effects.jobs.drain(..).filter(|_| alive) {
+            self.start_job(number, job);
+        }
         for read in effects.log_reads.drain(..) {
             if alive {
                 let life = self.members[number].life;

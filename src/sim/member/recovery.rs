@@ -60,6 +60,7 @@ pub(crate) fn recover(
         break;
     }
     replayer.plant(planted);
+    replayer.offload(u64::MAX);
     let corrupt = checkpoints.corrupt.clone();
     let files = LogFiles {
         geometry: disk.geometry(),
@@ -74,6 +75,10 @@ pub(crate) fn recover(
             Step::Replay(recovery) => walk(disk, *recovery, planted, |pieces| {
                 replayer.take(pieces);
                 while !replayer.run(&mut Steps::new(REPLAY_STEPS)) {}
+                // The results come after the whole segment, the last one first.
+                while let Some(job) = replayer.jobs.pop() {
+                    replayer.job_done(job.run());
+                }
             }),
             Step::Survey(recovery) => walk(disk, *recovery, planted, drop),
             Step::Cut(loss) => break Err(*loss),

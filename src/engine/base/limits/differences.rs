@@ -25,10 +25,16 @@ pub const PACKED_VALUE_BYTES_MAX: usize = DIFFERENCE_ENTRY_BYTES_MAX;
 /// Superseded versions, or their bytes, that wait before packing begins. So most puts share no turn with it.
 pub const PACKING_BATCH_VERSIONS: usize = 16;
 pub const PACKING_BATCH_BYTES: u64 = 256 << 10;
+/// Versions, or their bytes with those of their bases, at which a job for a worker is full. Its result is taken without slices.
+pub const PACKING_JOB_VERSIONS: usize = 64;
+pub const PACKING_JOB_BYTES: u64 = 1 << 20;
+/// Bytes of versions and bases in the jobs of one shard, and their largest share of the memory budget.
+pub const PACKING_OFFLOADED_BYTES_MAX: u64 = 16 << 20;
+pub const PACKING_OFFLOADED_BUDGET_DIVISOR: u64 = 128;
 /// Bytes of superseded versions above which packing takes most of each turn from the writes.
 pub const PACKING_WAITING_BYTES_MAX: u64 = 8 << 20;
 
 /// Largest value that is given up untried after misses of its kind. zstd passes over larger random values quickly.
-pub const SKIPPED_VALUE_BYTES_MAX: usize = 16 << 10;
+pub const SKIPPED_VALUE_BYTES_MAX: u64 = 16 << 10;
 /// Bytes of large values that a restore, an import or a salvage leaves plain. So a small store reads at full speed.
 pub const OFFLINE_PLAIN_BYTES_MAX: u64 = 16 << 20;

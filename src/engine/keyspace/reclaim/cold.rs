@@ -106,11 +106,12 @@ impl Keyspace {
         (saved / u128::from(cold.tried_bytes.max(1))) as u64
     }
 
-    /// Returns whether the budget is nearly exhausted, and packing has values to try now.
+    /// Returns whether the budget is nearly exhausted, and packing has values to try now or awaits their results.
     #[inline]
     #[must_use]
     pub fn awaits_packing(&self) -> bool {
-        self.is_above(self.packing.cold.wait_bytes) && self.has_cold_work()
+        self.is_above(self.packing.cold.wait_bytes)
+            && (self.has_cold_work() || self.packing.offloaded.untried_bytes() > 0)
     }
 
     /// Returns whether the budget is nearly exhausted, and a commit may give packing more values to try.
@@ -187,10 +188,12 @@ impl Keyspace {
         self.first_unripe()
     }
 
+    /// Returns whether memory is short even if the jobs in flight free all of their values.
     #[inline]
     fn is_short(&self) -> bool {
-        let cold = &self.packing.cold;
-        self.is_above(cold.begin_bytes) || self.packing.untried_bytes > cold.plain_bytes_max
+        let (cold, awaited) = (&self.packing.cold, self.packing.offloaded.untried_bytes());
+        self.is_above(cold.begin_bytes.saturating_add(awaited))
+            || self.packing.untried_bytes > cold.plain_bytes_max.saturating_add(awaited)
     }
 
     /// Returns whether there are untried values, and the versions have this stored size.

@@ -2,6 +2,7 @@
 
 pub mod cold;
 pub mod compact;
+pub mod pack_job;
 pub(super) mod packing;
 pub mod relocate;
 pub(super) mod sweep;

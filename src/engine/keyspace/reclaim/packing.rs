@@ -5,26 +5,27 @@
 //! and live watches expand nothing. Other values are tried when memory gets short (`cold`).
 //!
 //! Packing replaces handles and never changes bytes, so it may run between any two slices of other work. Members may
-//! pack differently: nothing that they compare depends on it.
+//! pack differently: nothing that they compare depends on it. The compression itself is a job (`pack_job`).
 
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
 
 use super::cold::Cold;
+use super::pack_job::{Offloaded, PackJob, PackResult};
 use crate::base::limits::{
     CHAIN_LINKS_MAX, DIFFERENCE_VALUE_BYTES_MIN, PACKING_BATCH_BYTES, PACKING_BATCH_VERSIONS,
     PACKING_WAITING_BYTES_MAX, SKIPPED_VALUE_BYTES_MAX,
 };
-use crate::base::planted::Defect;
+use crate::base::planted::{Defect, Planted};
 use crate::keyspace::Keyspace;
 use crate::keyspace::index::span::Span;
 use crate::keyspace::index::versions::{Versions, VersionsMut};
 use crate::keyspace::revision::Revision;
-use crate::keyspace::steps::{DIFFERENCE_STEPS, Steps};
+use crate::keyspace::steps::Steps;
 use crate::keyspace::value::difference::AttemptTable;
 use crate::keyspace::value::dropped::Dropped;
-use crate::keyspace::value::packed::Plain;
+use crate::keyspace::value::packed::{Bases, Plain};
 use crate::keyspace::value::record::{Form, Key, Record, packable_bytes};
 use crate::keyspace::walk::snapshots::Snapshots;
 
@@ -44,6 +45,7 @@ pub(in crate::keyspace) struct Packing {
     /// First main revision that the feed has yet to read; `None` without watches.
     unfed: Cell<Option<i64>>,
     attempts: PackAttempts,
+    pub(in crate::keyspace) offloaded: Offloaded,
     /// Sums of [`Record::packed_away_bytes`] and of [`Record::untried_bytes`] over the keyspace.
     pub(in crate::keyspace) packed_away_bytes: u64,
     pub(in crate::keyspace) untried_bytes: u64,
@@ -146,8 +148,8 @@ impl Packing {
         self.untried_bytes -= record.untried_bytes();
     }
 
-    /// Packs the version at `revision` if that is still held and shrinks enough, and marks it otherwise. Versions up to
-    /// the main revision `ripe` may become its base. Returns whether it was packed.
+    /// Tries to pack the version at `revision` if that is still held, here or by a worker. Versions up to the main revision
+    /// `ripe` may become its base. Returns whether it was packed here.
     pub(super) fn pack_version(
         &mut self,
         (key, versions): (&Key, &mut VersionsMut<'_>),
@@ -162,59 +164,145 @@ impl Packing {
             return false;
         };
         let base = base_of(held, record, ripe);
-        if snapshots.keep_unpacked(record, base) {
+        // The handle may be that of another job. Its result comes first, and then `accept` decides.
+        let is_shared = record.is_shared() && self.offloaded.is_empty();
+        if snapshots.keep_unpacked(record.main(), is_shared, base.map(Record::main)) {
             self.cold.has_skipped = true;
             return false;
         }
-        let (key, attempts) = (key.bytes(), &mut self.attempts);
-        let mut packed = base.and_then(|base| {
-            let plain = |record| held.plain(record);
-            attempts.differences.of(key).attempt(|| {
-                steps.take_many(record.expand_steps() + base.expand_steps());
-                steps.take_many(DIFFERENCE_STEPS + 2 * Steps::of_bytes(record.value_bytes()));
-                let size_bytes_max = record.stored().len().min(record.value_bytes() / 2);
-                plain(record).pack(Some(&plain(base)), size_bytes_max)
-            })
-        });
-        if packed.is_none() && record.untried_bytes() > 0 {
-            packed = attempts.pack_alone(key, &held.plain(record), steps);
-            let saved_bytes = packed.as_ref().map_or(0, Record::packed_away_bytes);
-            self.cold.note_attempt(record.untried_bytes(), saved_bytes);
+        let (attempts, untried_bytes) = (&mut self.attempts, record.untried_bytes());
+        let base = base.filter(|_| !attempts.differences.of(key.bytes()).skips_next());
+        let tries_alone = untried_bytes > 0 && attempts.tries_alone(key.bytes(), untried_bytes);
+        if base.is_none() && !tries_alone {
+            self.cold.note_attempt(untried_bytes, 0);
+            self.mark_tried(record);
+            return false;
         }
-        let is_packed = packed.is_some();
-        let mut rest = versions.since_mut(Some(revision));
-        let record = rest.next().expect("it was just found");
+        let job = PackJob {
+            key: key.clone(),
+            record: record.clone(),
+            base: base.map(|base| (base.clone(), Bases::new(base, || held.after(base)))),
+            untried_bytes,
+            tries_alone,
+        };
+        let kept = match attempts.is_backing_off(key.bytes(), base.is_some(), untried_bytes) {
+            true => Some(job),
+            false => self.offloaded.offer(job, steps),
+        };
+        kept.is_some_and(|job| {
+            let result = job.run(steps);
+            self.accept(result, versions, (snapshots, dropped), Planted::NOTHING)
+        })
+    }
+
+    /// Replaces a version by the result of its job, or marks it as tried. Returns whether it was replaced.
+    ///
+    /// The version may be compacted by now, or packed by another job. If a snapshot has begun to need it, the pass after that
+    /// snapshot finds it again.
+    pub(super) fn accept(
+        &mut self,
+        result: PackResult,
+        versions: &mut VersionsMut<'_>,
+        (snapshots, dropped): (&Snapshots, &mut Dropped),
+        planted: Planted,
+    ) -> bool {
+        self.note_outcome(&result);
+        let held = versions.held();
+        let mut rest = held.since(result.revision);
+        let (record, next) = (rest.next(), rest.next());
+        drop(rest);
+        let is_trusted = planted.has(Defect::StaleResultAccepted);
+        let Some(record) = record.filter(|it| it.revision() == result.revision || is_trusted)
+        else {
+            return false;
+        };
+        let Some(packed) = result.packed else {
+            self.mark_tried(record);
+            return false;
+        };
+        let base = result.base.filter(|_| packed.form() == Form::Difference);
+        let has_base = base.is_none() || base == next.map(Record::revision);
+        if !has_base || packed.stored().len() >= record.stored().len() {
+            return false;
+        }
+        if snapshots.keep_unpacked(
+            record.main(),
+            record.is_shared(),
+            base.map(|base| base.main),
+        ) {
+            self.cold.has_skipped = true;
+            return false;
+        }
         self.remove(record);
-        if let Some(packed) = packed {
-            self.replaced_bytes += record.stored().len() as u64;
-            dropped.add(std::mem::replace(record, packed));
-        } else if record.untried_bytes() > 0 {
+        self.add(&packed);
+        self.replaced_bytes += record.stored().len() as u64;
+        let mut rest = versions.since_mut(Some(result.revision));
+        let record = rest.next().expect("it was just found");
+        dropped.add(std::mem::replace(record, packed));
+        true
+    }
+
+    /// Learns from a job which attempts are worth their time.
+    fn note_outcome(&mut self, result: &PackResult) {
+        let (key, packed) = (result.key.bytes(), result.packed.as_ref());
+        let is_difference = packed.map(Record::form) == Some(Form::Difference);
+        if result.base.is_some() {
+            self.attempts.differences.of(key).note(is_difference);
+        }
+        if !is_difference {
+            let saved_bytes = packed.map_or(0, Record::packed_away_bytes);
+            self.cold.note_attempt(result.untried_bytes, saved_bytes);
+            if result.tries_alone {
+                self.attempts
+                    .note_alone(key, result.untried_bytes, packed.is_some());
+            }
+        }
+    }
+
+    fn mark_tried(&mut self, record: &Record) {
+        if record.untried_bytes() > 0 {
+            self.untried_bytes -= record.untried_bytes();
             record.mark_tried();
         }
-        self.add(record);
-        is_packed
     }
 }
 
 impl PackAttempts {
-    /// Returns a version compressed alone, if that saves a quarter.
+    /// Returns a version compressed alone, unless that saves too little or its kind is skipped.
     pub(in crate::keyspace) fn pack_alone(
         &mut self,
         key: &[u8],
         plain: &Plain<'_>,
         steps: &mut Steps,
     ) -> Option<Record> {
-        let size = plain.value_bytes();
-        let mut pack = || {
-            let packed = plain.pack(None, size - size / 4);
-            // zstd gives up early on random bytes.
-            let passes = if packed.is_some() { 4 } else { 1 };
-            steps.take_many(DIFFERENCE_STEPS + passes * Steps::of_bytes(size));
+        let size_bytes = plain.value_bytes() as u64;
+        self.tries_alone(key, size_bytes).then(|| {
+            let packed = plain.pack_alone(steps);
+            self.note_alone(key, size_bytes, packed.is_some());
             packed
-        };
-        match size <= SKIPPED_VALUE_BYTES_MAX {
-            true => self.alone.of(key).attempt(pack),
-            false => pack(),
+        })?
+    }
+
+    /// Returns whether a job must run at once, because its result decides about the next attempts for its kind.
+    pub(in crate::keyspace) fn is_backing_off(
+        &mut self,
+        key: &[u8],
+        has_base: bool,
+        size_bytes: u64,
+    ) -> bool {
+        match has_base {
+            true => self.differences.of(key).is_backing_off(),
+            false => size_bytes <= SKIPPED_VALUE_BYTES_MAX && self.alone.of(key).is_backing_off(),
+        }
+    }
+
+    fn tries_alone(&mut self, key: &[u8], size_bytes: u64) -> bool {
+        size_bytes > SKIPPED_VALUE_BYTES_MAX || !self.alone.of(key).skips_next()
+    }
+
+    fn note_alone(&mut self, key: &[u8], size_bytes: u64, is_hit: bool) {
+        if size_bytes <= SKIPPED_VALUE_BYTES_MAX {
+            self.alone.of(key).note(is_hit);
         }
     }
 }

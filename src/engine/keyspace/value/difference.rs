@@ -249,20 +249,16 @@ pub(in crate::keyspace) struct Attempts {
 }
 
 impl Attempts {
-    /// Calls `work`, unless this attempt is skipped.
-    pub(in crate::keyspace) fn attempt<T>(
-        &mut self,
-        work: impl FnOnce() -> Option<T>,
-    ) -> Option<T> {
-        if self.skips_next() {
-            return None;
-        }
-        let result = work();
-        self.note(result.is_some());
-        result
+    /// Returns whether a further miss may have to be known at once, because it begins another run of skips.
+    pub(in crate::keyspace) fn is_backing_off(&self) -> bool {
+        self.skips_after_miss() > 0
     }
 
-    fn skips_next(&mut self) -> bool {
+    fn skips_after_miss(self) -> u8 {
+        u8::try_from(u32::from(self.misses).pow(2) / 16).unwrap_or(u8::MAX)
+    }
+
+    pub(in crate::keyspace) fn skips_next(&mut self) -> bool {
         let skips = self.skips;
         self.skips = skips.saturating_sub(1);
         skips > 0
@@ -274,6 +270,6 @@ impl Attempts {
         } else {
             self.misses.saturating_add(1)
         };
-        self.skips = u8::try_from(u32::from(self.misses).pow(2) / 16).unwrap_or(u8::MAX);
+        self.skips = self.skips_after_miss();
     }
 }

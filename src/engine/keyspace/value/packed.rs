@@ -19,7 +19,7 @@ use super::codec;
 use super::record::{Form, Key, Record};
 use crate::base::limits::{CHAIN_LINKS_MAX, PACKED_VALUE_BYTES_MAX};
 use crate::keyspace::index::versions::Versions;
-use crate::keyspace::steps::{EXPAND_STEPS, Steps};
+use crate::keyspace::steps::{DIFFERENCE_STEPS, EXPAND_STEPS, Steps};
 use crate::keyspace::walk::state::StateVersion;
 
 /// Bytes of a packed value before its zstd frame: the size of the value as u32, and its XXH3-64.
@@ -65,6 +65,16 @@ impl Plain<'_> {
 
     pub(in crate::keyspace) fn into_owned(self) -> Plain<'static> {
         Plain(Cow::Owned(self.0.into_owned()))
+    }
+
+    /// Returns this version compressed alone, if that saves a quarter.
+    pub(in crate::keyspace) fn pack_alone(&self, steps: &mut Steps) -> Option<Record> {
+        let size = self.value_bytes();
+        let packed = self.pack(None, size - size / 4);
+        // zstd gives up early on random bytes.
+        let passes = if packed.is_some() { 4 } else { 1 };
+        steps.take_many(DIFFERENCE_STEPS + passes * Steps::of_bytes(size));
+        packed
     }
 
     /// Returns this version as the difference from `next`, or compressed alone. `None` if that exceeds `size_bytes_max`.
@@ -220,7 +230,7 @@ impl<'a> Versions<'a> {
 }
 
 /// Handles of the newer versions that a value needs. A reader with them no longer depends on the keyspace.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(in crate::keyspace) struct Bases(Option<ThinArc<(), Record>>);
 
 impl Bases {

@@ -175,18 +175,18 @@ impl Snapshots {
         }
     }
 
-    /// Returns whether a version must stay as it is, instead of being packed against `base`. A copy of a version that a
-    /// snapshot holds would add memory. A base beyond a snapshot's revision would be kept, but not be counted as retained.
+    /// Returns whether the version of a main revision must stay as it is, instead of being packed against `base`. A copy of a
+    /// version that a snapshot holds would add memory. A base beyond a snapshot's revision would be kept, but not be counted
+    /// as retained.
     #[inline]
     pub(in crate::keyspace) fn keep_unpacked(
         &self,
-        record: &Record,
-        base: Option<&Record>,
+        main: i64,
+        is_shared: bool,
+        base: Option<i64>,
     ) -> bool {
-        self.open.iter().any(|open| {
-            open.has_unsent(record.main())
-                && (record.is_shared() || base.is_some_and(|base| base.main() > open.revision))
-        })
+        let mut open = self.open.iter();
+        open.any(|open| open.has_unsent(main) && (is_shared || base > Some(open.revision)))
     }
 
     /// Offers a version that reclaim has removed. `newer` are the versions that its key still has. Returns whether a

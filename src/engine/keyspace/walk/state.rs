@@ -24,15 +24,16 @@ use crate::keyspace::index::versions::Versions;
 use crate::keyspace::leases::{StoredLease, WalkOwner};
 use crate::keyspace::reclaim::cold::MemoryUse;
 use crate::keyspace::reclaim::compact::{Pin, Reclaim};
+use crate::keyspace::reclaim::pack_job::Offloaded;
 use crate::keyspace::reclaim::packing::may_refer_to;
 use crate::keyspace::revision::{FIRST_MAIN, FLOOR_NONE, Revision};
 use crate::keyspace::steps::Steps;
-use crate::keyspace::value::packed::PackedValue;
+use crate::keyspace::value::packed::{Bases, HeldVersion, PackedValue};
 use crate::keyspace::value::record::{Form, Key, Record, packable_bytes};
 use crate::keyspace::write::digest::Digest;
 use crate::keyspace::{Keyspace, Mark, v2};
 
-/// To show a version in key order, beside what [`Steps::of_bytes`] says of its value.
+/// To find a version in key order, and to take its handles.
 const BASE_STEPS: usize = 4;
 /// Steps per version in revision order, where each key has to be found again in cold memory.
 pub(in crate::keyspace) const HISTORY_STEPS: usize = 8;
@@ -116,6 +117,57 @@ impl<'a> StateVersion<'a> {
     }
 }
 
+/// Handle of a version that a walk has found. It no longer depends on the keyspace, and any thread may read it.
+#[derive(Debug)]
+pub struct WalkedVersion {
+    held: HeldVersion,
+    /// Whether a packed value is shown plain.
+    is_expanded: bool,
+}
+
+impl WalkedVersion {
+    /// Returns the size of the key and of the value that is shown.
+    #[must_use]
+    pub fn size_bytes(&self) -> usize {
+        let HeldVersion { key, record, .. } = &self.held;
+        match self.is_expanded {
+            true => key.bytes().len() + record.value_bytes(),
+            false => key.bytes().len() + record.stored().len(),
+        }
+    }
+
+    /// Returns the steps that [`WalkedVersion::show`] takes.
+    pub(crate) fn show_steps(&self) -> usize {
+        let expand_steps = usize::from(self.is_expanded) * self.held.record.expand_steps();
+        Steps::of_bytes(self.size_bytes()) + expand_steps
+    }
+
+    /// Shows the version, with the form of its value.
+    ///
+    /// # Errors
+    /// Its main revision, if the value has changed in memory.
+    #[inline]
+    pub fn show<T>(&self, show: impl FnOnce(StateVersion<'_>, Form) -> T) -> Result<T, i64> {
+        let HeldVersion { key, record, .. } = &self.held;
+        if !record.is_intact() {
+            return Err(record.main());
+        }
+        Ok(match self.is_expanded {
+            true => self.held.show(|version| show(*version, Form::Plain)),
+            false => show(
+                StateVersion::of(key.bytes(), record, record.stored()),
+                record.form(),
+            ),
+        })
+    }
+
+    /// Loads a few versions into the processor's caches, side by side.
+    pub(crate) fn prefetch(versions: &[WalkedVersion]) {
+        versions.iter().for_each(|it| it.held.prefetch());
+        versions.iter().for_each(|it| it.held.prefetch_value());
+    }
+}
+
 /// A walk under way. Reclaim does not pass its floor, and then not the change that is shown next.
 #[derive(Debug)]
 pub struct StateWalk {
@@ -134,8 +186,6 @@ enum Phase {
     Base(Span),
     /// The place of the next change.
     History(u64),
-    /// The value of this main revision no longer has its checksum.
-    Corrupt(i64),
     Done,
 }
 
@@ -194,63 +244,40 @@ impl StateWalk {
         matches!(self.phase, Phase::Done)
     }
 
-    /// Returns the revision of a value that has changed in memory. The walk never passes it: a load would give the value a
-    /// new checksum, and as a base it would then stop the other members.
-    #[must_use]
-    pub fn corrupt_revision(&self) -> Option<i64> {
-        match self.phase {
-            Phase::Corrupt(revision) => Some(revision),
-            _ => None,
-        }
-    }
-
-    /// Shows versions for what is left of the slice, until `show` breaks after taking one, or until all
-    /// were shown.
+    /// Hands out versions for what is left of the slice, until `take` breaks after one, or until all were shown. Reads no
+    /// value.
     pub fn run(
         &mut self,
         keyspace: &Keyspace,
         steps: &mut Steps,
-        show: &mut dyn FnMut(StateVersion<'_>, Form) -> ControlFlow<()>,
+        mut take: impl FnMut(WalkedVersion, &mut Steps) -> ControlFlow<()>,
     ) {
-        let mut corrupt = None;
         let (last, shows_packed) = (self.mark.main, self.shows_packed);
         self.walk(keyspace, steps, &mut |key, versions, record, steps| {
-            if !record.is_intact() {
-                corrupt = Some(record.main());
-                return ControlFlow::Break(());
-            }
-            let is_shown_as_stored = match record.form() {
-                Form::Plain => true,
-                Form::Alone => shows_packed,
-                Form::Difference => {
-                    shows_packed
-                        && versions
-                            .after(record)
-                            .next()
-                            .is_some_and(|base| base.main() <= last)
-                }
+            let shows_base = || {
+                let base = versions.after(record).next();
+                base.is_some_and(|base| base.main() <= last)
             };
-            if is_shown_as_stored {
-                steps.take_many(Steps::of_bytes(record.stored().len()));
-                return show(
-                    StateVersion::of(key, record, record.stored()),
-                    record.form(),
-                );
-            }
-            steps.take_many(Steps::of_bytes(record.value_bytes()) + record.expand_steps());
-            let plain = versions.plain(record);
-            show(StateVersion::of(key, record, plain.value()), Form::Plain)
+            let is_expanded = match record.form() {
+                Form::Plain => false,
+                Form::Alone => !shows_packed,
+                Form::Difference => !(shows_packed && shows_base()),
+            };
+            let bases = is_expanded.then(|| Bases::new(record, || versions.after(record)));
+            let held = HeldVersion {
+                key: key.clone(),
+                record: record.clone(),
+                bases: bases.unwrap_or_default(),
+            };
+            take(WalkedVersion { held, is_expanded }, steps)
         });
-        if let Some(revision) = corrupt {
-            self.phase = Phase::Corrupt(revision);
-        }
     }
 
     fn walk(
         &mut self,
         keyspace: &Keyspace,
         steps: &mut Steps,
-        show: &mut impl FnMut(&[u8], Versions<'_>, &Record, &mut Steps) -> ControlFlow<()>,
+        show: &mut impl FnMut(&Key, Versions<'_>, &Record, &mut Steps) -> ControlFlow<()>,
     ) {
         if let Phase::Base(rest) = &mut self.phase {
             if !walk_base(keyspace, self.mark.floor, rest, steps, show) {
@@ -277,7 +304,7 @@ impl StateWalk {
                 return;
             }
             *place += 1;
-            if show(key.bytes(), versions, record, steps).is_break() {
+            if show(key, versions, record, steps).is_break() {
                 return;
             }
         }
@@ -312,7 +339,7 @@ fn walk_base(
     floor: i64,
     rest: &mut Span,
     steps: &mut Steps,
-    show: &mut impl FnMut(&[u8], Versions<'_>, &Record, &mut Steps) -> ControlFlow<()>,
+    show: &mut impl FnMut(&Key, Versions<'_>, &Record, &mut Steps) -> ControlFlow<()>,
 ) -> bool {
     // Before the first revision nothing was written.
     if floor <= FIRST_MAIN {
@@ -332,7 +359,7 @@ fn walk_base(
             return ControlFlow::Continue(());
         };
         steps.take_many(BASE_STEPS);
-        if show(key.bytes(), versions, record, steps).is_break() {
+        if show(key, versions, record, steps).is_break() {
             stopped = Some(Bound::Excluded(stop_at(key)));
             return ControlFlow::Break(());
         }
@@ -459,6 +486,11 @@ impl StateBuilder {
         self.keyspace.limit_plain(plain_bytes_max);
         self.packs_at_once = true;
         self
+    }
+
+    /// Returns the keyspace so far, for the jobs of its packing.
+    pub(crate) fn keyspace_mut(&mut self) -> &mut Keyspace {
+        &mut self.keyspace
     }
 
     /// See [`Keyspace::note_memory`].
@@ -622,6 +654,8 @@ impl StateBuilder {
             digest,
         };
         let mut keyspace = self.keyspace;
+        // The passes below find the versions of the jobs in flight again.
+        keyspace.packing.offloaded = Offloaded::default();
         if self.has_plain_updates {
             keyspace.packing.plan_pass();
         }

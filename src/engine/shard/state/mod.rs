@@ -23,6 +23,7 @@ pub(crate) mod write_wait;
 use self::applier::Applier;
 use self::cluster::{ClusterChange, ClusterState};
 use super::memory::heap::Heap;
+use super::workers::{WorkerJob, take_pack_jobs};
 use crate::base::{Feature, Index};
 use crate::keyspace::Keyspace;
 use crate::keyspace::steps::Steps;
@@ -78,9 +79,10 @@ impl State {
 
     /// Packs for the rest of the slice.
     #[inline]
-    pub(crate) fn pack(&mut self, steps: &mut Steps) {
+    pub(crate) fn pack(&mut self, steps: &mut Steps, jobs: &mut Vec<WorkerJob>) {
         if self.keyspace.has_packing() {
             self.keyspace.pack(steps);
+            take_pack_jobs(&mut self.keyspace, jobs);
         }
     }
 

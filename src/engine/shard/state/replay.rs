@@ -21,6 +21,7 @@ use crate::shard::event::UnknownRow;
 use crate::shard::memory::heap::{HeapEffects, HeapUsage};
 use crate::shard::memory::thresholds::Thresholds;
 use crate::shard::storage::checkpoints::CheckpointSummary;
+use crate::shard::workers::{WorkerJob, WorkerResult, offloaded_bytes_max};
 use crate::wal;
 
 /// State and position of a log that was replayed to its end.
@@ -250,6 +251,8 @@ pub struct Replayer {
     replayed: Replayed,
     /// Term of the checkpoint, until the log commits an entry after it.
     unproven_after: Option<Term>,
+    /// Jobs for workers. The caller must hand in all of their results before the replay ends.
+    pub jobs: Vec<WorkerJob>,
 }
 
 impl Replayer {
@@ -264,6 +267,20 @@ impl Replayer {
         Replayer {
             unproven_after: Some(checkpoint.terms.last_term()),
             replayed: checkpoint,
+            jobs: Vec::new(),
+        }
+    }
+
+    /// Leaves packing to workers, as far as this memory budget allows: see [`Replayer::jobs`].
+    pub fn offload(&mut self, budget_bytes: u64) {
+        let keyspace = &mut self.replayed.state.keyspace;
+        keyspace.offload_packing(offloaded_bytes_max(budget_bytes));
+    }
+
+    pub fn job_done(&mut self, result: WorkerResult) {
+        if let WorkerResult::Packed(batch) = result {
+            let keyspace = &mut self.replayed.state.keyspace;
+            keyspace.accept_packed(batch, &mut Steps::new(SLICE_STEPS_MAX));
         }
     }
 
@@ -315,7 +332,7 @@ impl Replayer {
         if state.reclaiming {
             state.reclaim(steps);
         }
-        state.pack(steps);
+        state.pack(steps, &mut self.jobs);
         applied && !state.reclaiming && !state.keyspace.has_packing()
     }
 
@@ -362,6 +379,7 @@ impl Replayer {
     pub fn finish(self, hard_state: HardState) -> Replayed {
         let has_waited = self.may_be_void();
         let mut replayed = self.replayed;
+        replayed.state.keyspace.offload_packing(0);
         // The limit of uncommitted entries bounds this work.
         while has_waited
             && !replayed

@@ -22,7 +22,7 @@ use crate::base::limits::{
     LOG_PER_STATE,
 };
 use crate::base::{Index, Instant};
-use crate::checkpoint::{CheckpointId, Origin, Source, Writer};
+use crate::checkpoint::{CheckpointId, Encoded, Origin, Source, Writer};
 use crate::keyspace::Keyspace;
 use crate::keyspace::steps::Steps;
 use crate::keyspace::walk::state::StateWalk;
@@ -31,6 +31,7 @@ use crate::shard::Shard;
 use crate::shard::event::{CheckpointEffect, Effects, EndReason, LogEffect};
 use crate::shard::group::install::Incoming;
 use crate::shard::storage::Storage;
+use crate::shard::workers::WorkerJob;
 use crate::wal::{CommitSequence, SegmentSequence};
 
 /// Limits that make a checkpoint due, and the limit for receiving one.
@@ -218,7 +219,9 @@ impl Checkpoints {
     /// Whether the next slice would write something.
     pub(crate) fn has_work(&self) -> bool {
         self.writing.as_ref().is_some_and(|writing| {
-            !writing.writer.is_done() && writing.blocks_waiting < CHECKPOINT_BLOCKS_WAITING_MAX
+            writing.writer.has_work()
+                || writing.writer.has_block()
+                    && writing.blocks_waiting < CHECKPOINT_BLOCKS_WAITING_MAX
         }) || self.incoming.has_work()
     }
 
@@ -242,6 +245,12 @@ impl Checkpoints {
     fn replay_bytes_max(&self) -> u64 {
         let last_bytes = self.last.map_or(0, |last| last.size_bytes);
         self.limits.payload_bytes_min.max(last_bytes)
+    }
+
+    pub(crate) fn encoded(&mut self, encoded: Encoded) {
+        if let Some(writing) = &mut self.writing {
+            writing.writer.accept(encoded);
+        }
     }
 
     /// The oldest block handed out is written.
@@ -358,12 +367,18 @@ impl Shard {
         let Some(writing) = &mut self.storage.checkpoints.writing else {
             return;
         };
-        while !writing.writer.is_done() && writing.blocks_waiting < CHECKPOINT_BLOCKS_WAITING_MAX {
-            let Some(block) = writing.writer.next_block(&mut self.state.keyspace, steps) else {
+        writing.writer.set_offloading(self.offloads);
+        loop {
+            if writing.blocks_waiting < CHECKPOINT_BLOCKS_WAITING_MAX
+                && let Some(block) = writing.writer.take_block()
+            {
+                writing.blocks_waiting += 1;
+                effects.checkpoint.push(CheckpointEffect::Block(block));
+            } else if steps.spent() || !writing.writer.has_work() {
                 break;
-            };
-            writing.blocks_waiting += 1;
-            effects.checkpoint.push(CheckpointEffect::Block(block));
+            } else if let Some(job) = writing.writer.run(&mut self.state.keyspace, steps) {
+                effects.jobs.push(WorkerJob::Encode(Box::new(job)));
+            }
         }
         if let Some(revision) = writing.writer.corrupt_revision() {
             self.end = Some(EndReason::CorruptValue { revision });

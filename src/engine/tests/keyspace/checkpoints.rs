@@ -17,7 +17,7 @@ pub(crate) const SHARD: ShardId = ShardId(3);
 
 /// A checkpoint that is being written.
 pub(crate) struct Checkpointed {
-    writer: Writer,
+    pub(crate) writer: Writer,
     pub(crate) blocks: Vec<Block>,
 }
 

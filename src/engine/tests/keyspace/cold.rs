@@ -1,7 +1,5 @@
 //! Cold values: which are packed when memory gets short, in a member, in a load and in a restore.
 
-use std::ops::ControlFlow;
-
 use kontiki_engine::base::limits::OFFLINE_PLAIN_BYTES_MAX;
 use kontiki_engine::checkpoint::Reader;
 use kontiki_engine::keyspace::revision::Revision;
@@ -14,12 +12,12 @@ use kontiki_engine::shard::Thresholds;
 use crate::keyspace::checkpoints::{CLUSTER, Checkpointed, SHARD};
 use crate::keyspace::differences::{Trio, put, random};
 use crate::keyspace::packing::{assert_same, commit, document, forms, pack_all};
-use crate::keyspace::rig::{Rig, Write};
+use crate::keyspace::rig::{Rig, Write, show_all};
 
-const SIZE: usize = 4_000;
+pub(crate) const SIZE: usize = 4_000;
 
 /// Returns a keyspace with a document for each of these keys, written in that order.
-fn with_keys(keys: impl IntoIterator<Item = usize>) -> Rig {
+pub(crate) fn with_keys(keys: impl IntoIterator<Item = usize>) -> Rig {
     let mut rig = Rig::new(3);
     for key in keys {
         write(&mut rig, key, &document(SIZE, key));
@@ -28,12 +26,12 @@ fn with_keys(keys: impl IntoIterator<Item = usize>) -> Rig {
     rig
 }
 
-fn write(rig: &mut Rig, key: usize, value: &[u8]) {
+pub(crate) fn write(rig: &mut Rig, key: usize, value: &[u8]) {
     let request = put(&format!("k{key:03}"), value);
     rig.write(Write::Put(request)).expect("a put");
 }
 
-fn compact(rig: &mut Rig) {
+pub(crate) fn compact(rig: &mut Rig) {
     let revision = rig.keyspace.head_revision();
     rig.write(Write::Compact(revision)).expect("a compaction");
     commit(rig);
@@ -41,7 +39,7 @@ fn compact(rig: &mut Rig) {
 }
 
 /// Sets a budget of which the keyspace may take `stored_bytes` before it packs.
-fn allow(rig: &mut Rig, stored_bytes: u64) {
+pub(crate) fn allow(rig: &mut Rig, stored_bytes: u64) {
     let memory = Thresholds::of(stored_bytes / 3 * 4).with_use(rig.keyspace.stored_bytes());
     rig.keyspace.note_memory(memory);
 }
@@ -183,17 +181,12 @@ fn restore_packs_as_it_reads() {
         write(rig, 0, &document(SIZE, 100 + edit));
     }
     commit(rig);
-    let mut walk = StateWalk::new(&mut rig.keyspace);
+    let walk = StateWalk::new(&mut rig.keyspace);
     let builder = StateBuilder::new(walk.mark()).expect("a mark");
     let mut builder = builder.packing_above(3 * SIZE as u64);
-    walk.run(
-        &rig.keyspace,
-        &mut Steps::new(usize::MAX),
-        &mut |version, _| {
-            builder.push(&version).expect("in order");
-            ControlFlow::Continue(())
-        },
-    );
+    show_all(walk, &rig.keyspace, |version, _| {
+        builder.push(&version).expect("in order");
+    });
     let (mut keyspace, slice) = (builder.finish().expect("a state"), 100);
     assert_eq!(forms(&mut keyspace), "daaaaaaaaadddddddaddddddddadpp");
     assert_same(

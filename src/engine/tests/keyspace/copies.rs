@@ -1,7 +1,5 @@
 //! Revisions that are copied from another keyspace.
 
-use std::ops::ControlFlow;
-
 use bytes::Bytes;
 use kontiki_engine::base::LeaseId;
 use kontiki_engine::base::prng::Prng;
@@ -9,12 +7,11 @@ use kontiki_engine::keyspace::Keyspace;
 use kontiki_engine::keyspace::request::{
     DeleteRangeRequest, KeyRange, PutRequest, RequestOp, TxnRequest,
 };
-use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::keyspace::walk::state::StateWalk;
 use kontiki_engine::keyspace::write::copy::{CopyBatch, CopyError, PLACEHOLDERS_MAX, Version};
 
 use super::checkpoints::Checkpointed;
-use super::rig::{Rig, Write, archive};
+use super::rig::{Rig, Write, archive, show_all};
 
 fn deletion(main: i64, sub: u32) -> Version {
     Version {
@@ -32,8 +29,8 @@ fn commit(rig: &mut Rig) {
 
 /// Returns all committed versions in the order of their revisions, as a snapshot has them.
 fn versions(keyspace: &mut Keyspace) -> Vec<Version> {
-    let (mut walk, mut versions) = (StateWalk::new(keyspace), Vec::new());
-    walk.run(keyspace, &mut Steps::new(usize::MAX), &mut |version, _| {
+    let (walk, mut versions) = (StateWalk::new(keyspace), Vec::new());
+    show_all(walk, keyspace, |version, _| {
         versions.push(Version {
             main: version.revision.main,
             sub: version.revision.sub,
@@ -43,7 +40,6 @@ fn versions(keyspace: &mut Keyspace) -> Vec<Version> {
             version: version.version,
             lease: version.lease.0,
         });
-        ControlFlow::Continue(())
     });
     versions.sort_by_key(|version| (version.main, version.sub));
     versions

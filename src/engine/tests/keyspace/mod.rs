@@ -13,3 +13,4 @@ mod packing;
 mod rig;
 mod rules;
 mod scenarios;
+mod workers;

@@ -1,7 +1,5 @@
 //! Packed history: every reader sees what it would see of plain values.
 
-use std::ops::ControlFlow;
-
 use bytes::Bytes;
 use kontiki_engine::base::limits::{PACKING_BATCH_VERSIONS, PACKING_WAITING_BYTES_MAX};
 use kontiki_engine::base::{Index, LeaseId};
@@ -13,7 +11,8 @@ use kontiki_engine::keyspace::{Form, Keyspace};
 use crate::keyspace::checkpoints::Checkpointed;
 use crate::keyspace::cursors::leg;
 use crate::keyspace::differences::{Trio, deletion, put, random, txn};
-use crate::keyspace::rig::{Rig, Write};
+use crate::keyspace::rig::{Rig, Write, show_all};
+use crate::keyspace::workers::accept;
 
 /// Returns a version of a document that also compresses alone.
 pub(crate) fn document(size: usize, edit: usize) -> Vec<u8> {
@@ -38,7 +37,7 @@ pub(crate) fn pack_all(rig: &mut Rig) {
 }
 
 /// Returns a trio whose key `k` has this many committed versions.
-fn with_versions(size: usize, count: usize) -> Trio {
+pub(crate) fn with_versions(size: usize, count: usize) -> Trio {
     let mut trio = Trio::new();
     for edit in 1..=count {
         trio.put("k", &document(size, edit));
@@ -50,10 +49,9 @@ fn with_versions(size: usize, count: usize) -> Trio {
 
 /// Returns the form of each version, as a letter.
 pub(crate) fn forms(keyspace: &mut Keyspace) -> String {
-    let (mut walk, mut forms) = (StateWalk::new(keyspace).with_packed(true), String::new());
-    walk.run(keyspace, &mut Steps::new(usize::MAX), &mut |_, form| {
+    let (walk, mut forms) = (StateWalk::new(keyspace).with_packed(true), String::new());
+    show_all(walk, keyspace, |_, form| {
         forms.push(['p', 'a', 'd'][form as usize]);
-        ControlFlow::Continue(())
     });
     forms
 }
@@ -104,7 +102,7 @@ fn paged(rig: &mut Rig, mut request: RangeRequest) -> Vec<KeyValue> {
 }
 
 /// Goal: among edits, deletions, compactions, truncations and checkpoints, packing changes no read and no size. That holds
-/// with any threshold for cold values.
+/// with any threshold for cold values, and with results of workers that come late and out of order.
 #[test]
 fn like_plain_values() {
     let mut packed_away_bytes = 0;
@@ -113,7 +111,10 @@ fn like_plain_values() {
         trio.write(Write::GrantLease(LeaseId(7), 10));
         let plain_bytes_max = [u64::MAX, 0, 2_000][seed as usize % 3];
         trio.follower.keyspace.limit_plain(plain_bytes_max);
-        let mut writing = None;
+        trio.follower
+            .keyspace
+            .offload_packing([0, 20_000][seed as usize % 2]);
+        let (mut writing, mut batches) = (None, Vec::new());
         for edit in 0..300 {
             let key = dice.usize(..3);
             let mut request = put(&format!("k{key}"), &document(600 << key, edit));
@@ -145,6 +146,10 @@ fn like_plain_values() {
                 follower, whole, ..
             } = &mut trio;
             follower.keyspace.pack(&mut Steps::new(dice.usize(1..40)));
+            batches.extend(follower.keyspace.next_pack_batch());
+            if !batches.is_empty() && dice.u8(..4) == 0 {
+                accept(follower, batches.swap_remove(dice.usize(..batches.len())));
+            }
             if edit % 20 == 0 {
                 assert_same(follower, whole, &mut dice);
             }
@@ -239,20 +244,15 @@ fn corrupt_base_is_not_used() {
 fn rebuilt(change: impl Fn(i64, &mut Form, &mut Vec<u8>)) -> Result<Keyspace, StateError> {
     let rig = &mut with_versions(2_000, 20).follower;
     pack_all(rig);
-    let mut walk = StateWalk::new(&mut rig.keyspace).with_packed(true);
+    let walk = StateWalk::new(&mut rig.keyspace).with_packed(true);
     let (mut builder, mut result) = (StateBuilder::new(walk.mark())?, Ok(()));
-    walk.run(
-        &rig.keyspace,
-        &mut Steps::new(usize::MAX),
-        &mut |version, mut form| {
-            let mut value = version.value.to_vec();
-            change(version.version, &mut form, &mut value);
-            let value = &value[..];
-            result =
-                result.and_then(|()| builder.push_stored(&StateVersion { value, ..version }, form));
-            ControlFlow::Continue(())
-        },
-    );
+    show_all(walk, &rig.keyspace, |version, mut form| {
+        let mut value = version.value.to_vec();
+        change(version.version, &mut form, &mut value);
+        let value = &value[..];
+        result =
+            result.and_then(|()| builder.push_stored(&StateVersion { value, ..version }, form));
+    });
     result.and_then(|()| builder.finish())
 }
 

@@ -1,15 +1,18 @@
 //! Drives a keyspace as a shard does: plan, archive, apply; each job in slices of a chosen size.
 
+use std::ops::ControlFlow;
+
 use kontiki_engine::base::{Index, LeaseId};
 use kontiki_engine::keyspace::read::events::{Event, EventPage, EventReader, EventsCompacted};
 use kontiki_engine::keyspace::read::range::{RangeJob, RangeResult};
 use kontiki_engine::keyspace::request::*;
 use kontiki_engine::keyspace::revision::{Revision, View};
 use kontiki_engine::keyspace::steps::Steps;
+use kontiki_engine::keyspace::walk::state::{StateVersion, StateWalk};
 use kontiki_engine::keyspace::write::apply::{Applied, ApplyJob};
 use kontiki_engine::keyspace::write::effects::{ArchivedEffect, Effect};
 use kontiki_engine::keyspace::write::txn::{Plan, PlanJob};
-use kontiki_engine::keyspace::{Keyspace, TruncateJob};
+use kontiki_engine::keyspace::{Form, Keyspace, TruncateJob};
 use rkyv::rancor::Error;
 
 /// A request that may change something.
@@ -156,4 +159,16 @@ pub(crate) fn archive(effects: &Vec<Effect>) -> Vec<u8> {
 
 pub(crate) fn effects(entry: &[u8]) -> &[ArchivedEffect] {
     rkyv::access::<rkyv::Archived<Vec<Effect>>, Error>(entry).expect("it was just archived")
+}
+
+/// Shows all versions of a walk.
+pub(crate) fn show_all(
+    mut walk: StateWalk,
+    keyspace: &Keyspace,
+    mut show: impl FnMut(StateVersion<'_>, Form),
+) {
+    walk.run(keyspace, &mut Steps::new(usize::MAX), |version, _| {
+        version.show(&mut show).expect("an intact value");
+        ControlFlow::Continue(())
+    });
 }

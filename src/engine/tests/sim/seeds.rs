@@ -97,7 +97,7 @@ fn three_members() {
             all.stops > 10 && all.upgrades > 2 && all.rollbacks > 0,
             all.scrub_findings > 2,
             all.durable_notices > 100,
-            all.heap_passes > 20,
+            all.heap_passes > 20 && all.worker_jobs > 100,
             all.appends_held > 100 && all.auth_changes > 100,
             all.faults.get(&FaultKind::Break) > Some(&100),
             all.write_rounds > 10

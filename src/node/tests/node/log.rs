@@ -311,6 +311,7 @@ fn damaged_checkpoints() {
                 };
                 let turns = Turns {
                     memory_budget_bytes: u64::MAX,
+                    core_count: 2,
                     clock: Clock::new(),
                     stats: &CoreStats::default(),
                 };
@@ -407,6 +408,7 @@ fn behind_a_received_checkpoint() {
                     };
                     let turns = Turns {
                         memory_budget_bytes: u64::MAX,
+                        core_count: 2,
                         clock: Clock::new(),
                         stats: &CoreStats::default(),
                     };

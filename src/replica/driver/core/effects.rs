@@ -87,6 +87,9 @@ impl Turns {
                 fatal(error);
             }
         }
+        for job in self.effects.jobs.drain(..) {
+            self.workers.start(job);
+        }
         for notice in self.effects.notices.drain(..) {
             match notice {
                 Notice::TransferBegins { .. }

@@ -12,9 +12,10 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::{Incoming, Whole};
+use super::{Incoming, Receiving, Whole};
 use crate::base::limits::{TRANSFER_BLOCK_STEPS, TRANSFER_READ_BLOCKS};
 use crate::checkpoint::Reader;
+use crate::keyspace::Keyspace;
 use crate::keyspace::reclaim::cold::MemoryUse;
 use crate::keyspace::steps::Steps;
 use crate::raft::Role;
@@ -40,7 +41,19 @@ impl Reload {
     }
 }
 
+impl Receiving {
+    fn reader_mut(&mut self) -> Option<&mut Box<Reader>> {
+        let reloading = self.reload.as_mut().map(|reload| &mut reload.reader);
+        reloading.or(self.reader.as_mut())
+    }
+}
+
 impl Incoming {
+    /// Returns the keyspace that is being received, for the jobs of its packing.
+    pub(crate) fn keyspace_mut(&mut self) -> Option<&mut Keyspace> {
+        self.receiving.as_mut()?.reader_mut()?.keyspace_mut()
+    }
+
     /// Takes a part of the file.
     pub(crate) fn take_read(&mut self, read: &CheckpointRead, bytes: &Bytes) {
         let receiving = self.receiving.as_mut();
@@ -80,11 +93,9 @@ impl Shard {
     /// Gives that reader a new measurement. Other shards may be receiving checkpoints too.
     pub(in crate::shard) fn measure_for_reader(&mut self) {
         let memory = self.memory_without_keyspace();
-        if let Some(receiving) = &mut self.storage.checkpoints.incoming.receiving {
-            let reloading = receiving.reload.as_mut().map(|reload| &mut reload.reader);
-            if let Some(reader) = reloading.or(receiving.reader.as_mut()) {
-                reader.note_memory(memory);
-            }
+        let receiving = self.storage.checkpoints.incoming.receiving.as_mut();
+        if let Some(reader) = receiving.and_then(Receiving::reader_mut) {
+            reader.note_memory(memory);
         }
     }
 
