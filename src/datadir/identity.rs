@@ -30,11 +30,13 @@ pub const FILE: &str = "identity";
 pub const COPY: &str = "identity.copy";
 
 /// Newest format that this version reads. Format 1 had no first members.
-const FORMAT_VERSION: u32 = 7;
+const FORMAT_VERSION: u32 = 8;
+/// Format of a directory that may hold the entry which begins feature level 14.
+const FORMAT_WITH_FORWARDED_DIFFERENCES: u32 = 8;
 /// Format of a directory that may hold data of feature level 13. Older versions would take that data for corruption.
 const FORMAT_WITH_DIFFERENCES: u32 = 7;
 // A new level needs a format of its own.
-const _: () = assert!(FeatureLevel::NEWEST.0 == Feature::Differences.level().0);
+const _: () = assert!(FeatureLevel::NEWEST.0 == Feature::ForwardedDifferences.level().0);
 /// Format of a directory that began with values above the size of an entry. Older versions would delete its checkpoint.
 const FORMAT_WITH_LARGE_VALUES: u32 = 6;
 /// Format of a member of a restored cluster. Older versions would connect to members from before the restore.
@@ -324,7 +326,9 @@ fn render(identity: &Identity) -> Vec<u8> {
     let line = Line {
         prefixes: identity.prefixes.texts().to_vec(),
         restored_from: is_restored.then(|| format!("{:x}", identity.restored_from)),
-        format: if identity.level >= Feature::Differences.level() {
+        format: if identity.level >= Feature::ForwardedDifferences.level() {
+            FORMAT_WITH_FORWARDED_DIFFERENCES
+        } else if identity.level >= Feature::Differences.level() {
             FORMAT_WITH_DIFFERENCES
         } else if identity.has_large_values {
             FORMAT_WITH_LARGE_VALUES
@@ -385,6 +389,7 @@ fn parse(path: &Path, bytes: &[u8]) -> Result<Identity, IdentityError> {
         name: line.name,
         has_large_values: line.format == FORMAT_WITH_LARGE_VALUES,
         level: match line.format {
+            FORMAT_WITH_FORWARDED_DIFFERENCES => Feature::ForwardedDifferences.level(),
             FORMAT_WITH_DIFFERENCES => Feature::Differences.level(),
             _ => FeatureLevel::OLDEST,
         },
@@ -532,11 +537,11 @@ mod tests {
             );
             assert!(parse(path, &bytes[..at]).is_err(), "cut at {at}");
         }
-        let line = r#"{"format":8,"something":"else"}"#;
+        let line = r#"{"format":9,"something":"else"}"#;
         let newer = format!("{line}\n{:08x}\n", crc32c(line.as_bytes()));
         let outcome = parse(path, newer.as_bytes());
         assert!(
-            matches!(outcome, Err(IdentityError::Newer { version: 8, .. })),
+            matches!(outcome, Err(IdentityError::Newer { version: 9, .. })),
             "{outcome:?}"
         );
     }

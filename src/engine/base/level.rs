@@ -15,7 +15,7 @@ impl FeatureLevel {
     /// Lowest level that this build works with. It refuses older peers, and as a leader it logs this level at once.
     pub const OLDEST: FeatureLevel = FeatureLevel(12);
     /// Highest level that this build knows.
-    pub const NEWEST: FeatureLevel = FeatureLevel(13);
+    pub const NEWEST: FeatureLevel = FeatureLevel(14);
 }
 
 impl fmt::Display for FeatureLevel {
@@ -36,6 +36,8 @@ pub enum Feature {
     Baseline,
     /// Puts that are logged as the difference from the previous value, and packed versions.
     Differences,
+    /// Guarded updates that a follower forwards as differences.
+    ForwardedDifferences,
 }
 
 impl Feature {
@@ -46,6 +48,7 @@ impl Feature {
             Feature::AuthDigest => FeatureLevel(7),
             Feature::Baseline => FeatureLevel::OLDEST,
             Feature::Differences => FeatureLevel(13),
+            Feature::ForwardedDifferences => FeatureLevel(14),
         }
     }
 }

@@ -158,6 +158,8 @@ pub enum Defect {
     PackedAgainstUncommitted,
     /// The result of a job replaces the next version of its key, after a compaction has taken its own.
     StaleResultAccepted,
+    /// A follower that has yet to commit the guarded version forwards the difference from an older one.
+    ForwardedFromOtherBase,
 }
 
 impl Defect {
@@ -243,6 +245,7 @@ impl Defect {
         Defect::OldCopyVotes,
         Defect::PackedAgainstUncommitted,
         Defect::StaleResultAccepted,
+        Defect::ForwardedFromOtherBase,
     ];
 }
 

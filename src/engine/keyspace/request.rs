@@ -98,6 +98,9 @@ pub struct PutRequest {
     pub ignore_value: bool,
     /// Keep the present lease; the key must exist.
     pub ignore_lease: bool,
+    /// Whether a follower has replaced `value` by its difference from the version that the transaction compares. Not part
+    /// of etcd's request.
+    pub is_difference: bool,
 }
 
 /// A deletion of an interval of keys.
@@ -309,6 +312,12 @@ pub enum KeyspaceError {
     /// The values that `ignore_value` keeps do not fit into one entry.
     #[error("request is too large")]
     TooLarge,
+    /// The difference that a follower has forwarded does not give the client's value.
+    #[error(
+        "checksum mismatch in a value that a follower forwarded, so the write had no effect: retry it. If this recurs, \
+         compare the members with `kontiki ctl endpoint hashkv --cluster`"
+    )]
+    Mismatch,
     /// A write exceeds a limit.
     #[error(transparent)]
     Limit(#[from] WriteLimit),

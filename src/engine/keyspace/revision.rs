@@ -23,3 +23,13 @@ pub enum View {
     /// Everything committed.
     Committed,
 }
+
+impl Revision {
+    /// Returns the revision of an effect in the entry after `head`, if each effect before it changes one key.
+    pub(in crate::keyspace) fn of_effect(head: i64, place: usize) -> Revision {
+        Revision {
+            main: head + 1,
+            sub: place as u32,
+        }
+    }
+}

@@ -134,6 +134,7 @@ pub fn put(request: pb::PutRequest) -> PutRequest {
         prev_kv: request.prev_kv,
         ignore_value: request.ignore_value,
         ignore_lease: request.ignore_lease,
+        is_difference: false,
     }
 }
 

@@ -30,6 +30,8 @@ pub struct Unreadable;
 
 /// Path of the writes of the v2 API, which has no gRPC methods. No member forwards a call of this method.
 const V2: Method = Method::Range;
+/// Path of a transaction whose first branch has a difference. That put has a value and `ignore_value`, which no client's has.
+const TXN_WITH_DIFFERENCE: Method = Method::Watch;
 
 /// Encodes a write for the leader.
 #[must_use]
@@ -39,7 +41,15 @@ pub fn encode_write(write: &WriteRequest) -> (Method, Bytes) {
         WriteRequest::DeleteRange(delete) => {
             named(Method::DeleteRange, &delete_range_message(delete))
         }
-        WriteRequest::Txn(txn) => (Method::Txn, nested::encode(&txn_message(txn))),
+        WriteRequest::Txn(txn) => {
+            let is_difference =
+                |it: &RequestOp| matches!(it, RequestOp::Put(put) if put.is_difference);
+            let method = match txn.success.iter().any(is_difference) {
+                true => TXN_WITH_DIFFERENCE,
+                false => Method::Txn,
+            };
+            (method, nested::encode(&txn_message(txn)))
+        }
         WriteRequest::Compact { revision, physical } => named(
             Method::Compact,
             &pb::CompactionRequest {
@@ -178,6 +188,18 @@ pub fn decode_write(path: &str, message: Bytes) -> Result<WriteRequest, Unreadab
         Method::Put => WriteRequest::Put(convert::put(decode(message)?)),
         Method::DeleteRange => WriteRequest::DeleteRange(convert::delete_range(decode(message)?)),
         Method::Txn => WriteRequest::Txn(convert::transaction(decode_txn(message)?)),
+        TXN_WITH_DIFFERENCE => {
+            let mut txn = convert::transaction(decode_txn(message)?);
+            for operation in &mut txn.success {
+                if let RequestOp::Put(put) = operation
+                    && put.ignore_value
+                    && !put.value.is_empty()
+                {
+                    (put.ignore_value, put.is_difference) = (false, true);
+                }
+            }
+            WriteRequest::Txn(txn)
+        }
         Method::Compact => {
             let pb::CompactionRequest { revision, physical } = decode(message)?;
             WriteRequest::Compact { revision, physical }
@@ -389,7 +411,7 @@ fn put_message(put: &PutRequest) -> pb::PutRequest {
         value: put.value.clone(),
         lease: put.lease.0,
         prev_kv: put.prev_kv,
-        ignore_value: put.ignore_value,
+        ignore_value: put.ignore_value || put.is_difference,
         ignore_lease: put.ignore_lease,
     }
 }

@@ -288,6 +288,9 @@ impl From<Refusal> for Status {
             Refusal::NoSpace => NO_SPACE,
             Refusal::Corrupt => CORRUPT,
             Refusal::TooLarge | Refusal::Keyspace(KeyspaceError::TooLarge) => REQUEST_TOO_LARGE,
+            Refusal::Keyspace(KeyspaceError::Mismatch) => {
+                Status::new(Code::DataLoss, format!("kontiki: {refusal}"))
+            }
             Refusal::Stopped => STOPPED,
             Refusal::Membership(refusal) => refusal.into(),
             Refusal::Auth(error) => error.into(),

@@ -437,6 +437,7 @@ impl History {
             };
         }
         let wanted = match request {
+            _ if refusal == KeyspaceError::Mismatch => 0,
             Request::Read(ReadRequest::Range(range)) => range.revision,
             Request::Write(WriteRequest::Compact { revision, .. }) => *revision,
             _ => return Ok(()),
@@ -448,6 +449,7 @@ impl History {
             | KeyspaceError::LeaseNotFound
             | KeyspaceError::LeaseExists
             | KeyspaceError::TooLarge
+            | KeyspaceError::Mismatch
             | KeyspaceError::Limit(_) => false,
         };
         if right {

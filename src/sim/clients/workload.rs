@@ -283,7 +283,7 @@ impl Workload {
                 }
                 let put_number = usize::try_from(put).expect("few");
                 let request = self.put(history, key(first + put), put_number);
-                self.add_put(&mut txn, request, put == 0);
+                self.add_put(history, &mut txn, request, put == 0);
             }
         }
         if self.dice.below(2) == 0 {
@@ -298,8 +298,14 @@ impl Workload {
         txn
     }
 
-    /// Adds a put to the first branch. Some follow a deletion of their key, and some keep the key's value.
-    fn add_put(&mut self, txn: &mut TxnRequest, mut put: PutRequest, is_first: bool) {
+    /// Adds a put to the first branch. Some follow a deletion of their key, some are guarded, and some keep the key's value.
+    fn add_put(
+        &mut self,
+        history: &History,
+        txn: &mut TxnRequest,
+        mut put: PutRequest,
+        is_first: bool,
+    ) {
         let range = KeyRange {
             key: put.key.clone(),
             range_end: Bytes::new(),
@@ -309,6 +315,16 @@ impl Workload {
                 range,
                 prev_kv: false,
             })),
+            // As Kubernetes updates a key.
+            3..12 if is_first => {
+                let model = history.model();
+                let held = model.key_at(&put.key, model.revision()).unwrap_or_default();
+                txn.compare.push(Compare {
+                    range,
+                    result: CompareResult::Equal,
+                    target: CompareTarget::ModRevision(held.mod_revision),
+                });
+            }
             // The first value names the request.
             1 | 2 if !is_first => {
                 (put.value, put.ignore_value) = (Bytes::new(), true);

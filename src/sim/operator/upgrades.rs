@@ -46,7 +46,10 @@ impl Setup {
         };
         Setup {
             level: if is_old {
-                FeatureLevel::OLDEST
+                FeatureLevel(dice.between(
+                    FeatureLevel::OLDEST.0.into(),
+                    u64::from(FeatureLevel::NEWEST.0) - 1,
+                ) as u8)
             } else {
                 FeatureLevel::NEWEST
             },
@@ -105,8 +108,9 @@ impl Cluster {
             return false;
         }
         let number = new[self.dice.place(new.len())];
+        let level = self.members[old[0]].setup.level;
         let member = &mut self.members[number];
-        (member.setup.level, member.was_downgraded) = (FeatureLevel::OLDEST, true);
+        (member.setup.level, member.was_downgraded) = (level, true);
         self.statistics.rollbacks += 1;
         self.line(number, What::Says("is rolled back"));
         self.terminate(number);

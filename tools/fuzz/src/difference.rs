@@ -1,4 +1,5 @@
-//! A difference with any frame, size and checksum, applied to a base after other effects of its entry.
+//! A difference with any frame, size and checksum, applied to a base after other effects of its entry, and
+//! planned as the forward of a follower.
 //!
 //! The input is a byte of flags, the size (4 bytes), the checksum (8 bytes), and the frame.
 
@@ -6,13 +7,16 @@ use bytes::Bytes;
 use kontiki_engine::base::limits::DIFFERENCE_ENTRY_BYTES_MAX;
 use kontiki_engine::base::prng::Prng;
 use kontiki_engine::keyspace::read::events::{Event, EventReader};
-use kontiki_engine::keyspace::request::KeyRange;
-use kontiki_engine::keyspace::revision::Revision;
+use kontiki_engine::keyspace::request::{
+    KeyRange, KeyspaceError, PutRequest, RequestOp, TxnRequest,
+};
+use kontiki_engine::keyspace::revision::{Revision, View};
 use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::keyspace::value::codec;
 use kontiki_engine::keyspace::value::difference::Difference;
 use kontiki_engine::keyspace::write::apply::ApplyJob;
 use kontiki_engine::keyspace::write::effects::Effect;
+use kontiki_engine::keyspace::write::txn::PlanJob;
 use kontiki_engine::keyspace::{Keyspace, TruncateJob};
 use rkyv::rancor::Error;
 use xxhash_rust::xxh3::xxh3_64;
@@ -67,6 +71,7 @@ pub(crate) fn check(data: &[u8]) {
         ));
         keyspace
     });
+    check_forward(&mut keyspace, (value_bytes, checksum), frame);
     let limit = HEAP.allocated() + HEAP_BYTES_MAX + 2 * frame.len();
     HEAP.set_limit(limit).expect("above the allocated bytes");
     let is_applied = apply(&mut keyspace, effects);
@@ -102,6 +107,40 @@ pub(crate) fn check(data: &[u8]) {
     let digest = |of: &Keyspace| of.digest(of.applied_index());
     assert_eq!(digest(&keyspace), digest(&untouched));
     assert_eq!(history(&keyspace), history(&untouched));
+}
+
+/// A leader must plan the put of exactly that value, or refuse the write.
+fn check_forward(keyspace: &mut Keyspace, (value_bytes, checksum): (u32, u64), frame: &[u8]) {
+    let stored = [
+        &value_bytes.to_le_bytes()[..],
+        &checksum.to_le_bytes(),
+        frame,
+    ]
+    .concat();
+    let txn = TxnRequest {
+        success: vec![RequestOp::Put(PutRequest {
+            key: KEY,
+            value: stored.into(),
+            is_difference: true,
+            ..PutRequest::default()
+        })],
+        ..TxnRequest::default()
+    };
+    let mut job = PlanJob::txn(keyspace, txn, View::Head);
+    let planned = job.run(keyspace, &mut Steps::new(usize::MAX));
+    match planned
+        .expect("one slice")
+        .as_ref()
+        .map(|plan| &plan.effects[..])
+    {
+        Ok([Effect::Put { value, .. }]) => {
+            assert_eq!(
+                (value.len(), xxh3_64(value)),
+                (value_bytes as usize, checksum)
+            );
+        }
+        other => assert_eq!(other.err(), Some(&KeyspaceError::Mismatch)),
+    }
 }
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {

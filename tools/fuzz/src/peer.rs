@@ -133,6 +133,13 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         })],
         ..TxnRequest::default()
     };
+    let update = TxnRequest {
+        success: vec![RequestOp::Put(PutRequest {
+            is_difference: true,
+            ..put.clone()
+        })],
+        ..TxnRequest::default()
+    };
     let forward = |body| PeerMessage::Forward {
         request: 1,
         patience: std::time::Duration::from_secs(1),
@@ -148,6 +155,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         raft(heartbeat, Vec::new()),
         forward(WriteRequest::Put(put)),
         forward(WriteRequest::Txn(txn)),
+        forward(WriteRequest::Txn(update)),
         PeerMessage::Forwarded {
             request: 1,
             index: Index(2),

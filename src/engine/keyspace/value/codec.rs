@@ -29,7 +29,8 @@ pub fn compress_verified(value: &[u8], base: &[u8], size_bytes_max: usize) -> Op
     (expand(&frame, base, &mut expanded) && expanded == value).then_some(frame)
 }
 
-fn compress(value: &[u8], base: &[u8], size_bytes_max: usize) -> Option<Vec<u8>> {
+/// Returns a frame that the caller must expand before it trusts it.
+pub(super) fn compress(value: &[u8], base: &[u8], size_bytes_max: usize) -> Option<Vec<u8>> {
     if std::ptr::eq(value, base) && !value.is_empty() {
         // zstd ignores a base in the same memory, as after `ignore_value`.
         return compress(&Vec::from(value), base, size_bytes_max);

@@ -12,6 +12,7 @@ use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::codec;
+use super::packed::Plain;
 use super::record::Record;
 use crate::base::limits::{
     DIFFERENCE_ENTRY_BYTES_MAX, DIFFERENCE_ENTRY_PUTS_MAX, DIFFERENCE_VALUE_BYTES_MIN,
@@ -21,9 +22,10 @@ use crate::base::planted::Defect;
 use crate::keyspace::Keyspace;
 use crate::keyspace::index::span::Span;
 use crate::keyspace::revision::Revision;
-use crate::keyspace::steps::{DIFFERENCE_STEPS, Steps};
+use crate::keyspace::steps::{DIFFERENCE_STEPS, REBUILD_STEPS, Steps};
 use crate::keyspace::write::effects::{ArchivedEffect, Effect};
 use crate::keyspace::write::txn::earlier::LazyEarlier;
+use crate::keyspace::write::txn::{Plan, Step};
 
 /// Segments of a key that tell its kind, as in `/registry/pods/`. The empty one before a leading slash counts.
 const PREFIX_SEGMENTS: usize = 3;
@@ -90,25 +92,101 @@ pub(crate) fn saved_bytes(effects: &[ArchivedEffect]) -> Option<u64> {
     (rebuilt <= DIFFERENCE_ENTRY_BYTES_MAX).then(|| (rebuilt - stored) as u64)
 }
 
+/// Version that the leader has built to verify a frame. Its apply stores that version, and expands nothing again.
+#[derive(Debug)]
+pub(in crate::keyspace) struct Built {
+    pub(super) record: Record,
+    base: Revision,
+    frame: Bytes,
+    /// XXH3-64 of the frame before it was expanded.
+    frame_checksum: u64,
+}
+
+impl Built {
+    /// Returns `None` if the frame has no content of that size. The caller must compare the content.
+    pub(super) fn new(
+        base: &Plain<'_>,
+        (at, lease): (Revision, i64),
+        frame: Bytes,
+        value_bytes: usize,
+    ) -> Option<Box<Built>> {
+        let frame_checksum = xxh3_64(&frame);
+        Some(Box::new(Built {
+            record: expand_next(base, (at, lease), &frame, value_bytes)?,
+            base: base.revision(),
+            frame,
+            frame_checksum,
+        }))
+    }
+
+    pub(in crate::keyspace) fn value(&self) -> Bytes {
+        self.record.newest_plain().share_value()
+    }
+
+    /// Returns whether the other members will build this version from a staged difference. A bit may have flipped in it.
+    fn is_that_of(&self, staged: &ArchivedDifference, base: &Record, at: Revision) -> bool {
+        (self.record.revision(), self.base) == (at, base.revision())
+            && self.record.lease().0 == staged.lease
+            && Some(self.record.value_bytes()) == staged.value_bytes()
+            && self.frame_checksum == xxh3_64(&staged.frame)
+    }
+}
+
+/// Returns the version that follows `base`, with the content of a frame.
+fn expand_next(
+    base: &Plain<'_>,
+    (at, lease): (Revision, i64),
+    frame: &[u8],
+    value_bytes: usize,
+) -> Option<Record> {
+    let mut is_complete = false;
+    let record = base.next(at, lease, value_bytes, |value| {
+        is_complete = codec::expand(frame, base.value(), value);
+    });
+    is_complete.then_some(record)
+}
+
+/// Compresses a value against the newest version of its key, and builds it again.
+fn compress_next(
+    newest: &Record,
+    (at, lease): (Revision, i64),
+    value: &[u8],
+    steps: &mut Steps,
+) -> Option<Box<Built>> {
+    steps.take_many(DIFFERENCE_STEPS + Steps::of_bytes(value.len() + newest.value_bytes()));
+    steps.take_many(newest.expand_steps());
+    let base = newest.newest_plain();
+    let frame = codec::compress(value, base.value(), value.len() / 2)?;
+    let built = Built::new(&base, (at, lease), frame.into(), value.len())?;
+    // The base is checked last, so that a bit which flips meanwhile is noticed too.
+    base.assert_intact();
+    (built.record.stored() == value).then_some(built)
+}
+
 impl Keyspace {
     /// Replaces the puts of a plan by differences, where those have at most half the size. Returns the bytes saved.
     #[inline]
-    pub fn make_differences(&mut self, effects: &mut [Effect], steps: &mut Steps) -> u64 {
-        match effects.iter().any(|effect| candidate(effect).is_some()) {
-            true => self.replace_puts(effects, steps),
+    pub fn make_differences(&mut self, plan: &mut Plan, steps: &mut Steps) -> u64 {
+        match plan
+            .effects
+            .iter()
+            .any(|effect| candidate(effect).is_some())
+        {
+            true => self.replace_puts(plan, steps),
             false => 0,
         }
     }
 
-    fn replace_puts(&mut self, effects: &mut [Effect], steps: &mut Steps) -> u64 {
+    fn replace_puts(&mut self, Plan { effects, script }: &mut Plan, steps: &mut Steps) -> u64 {
         self.assert_free();
         if effects.iter().map(text_bytes).sum::<usize>() > DIFFERENCE_ENTRY_BYTES_MAX {
             return 0;
         }
         let (mut earlier, mut found) = (LazyEarlier::default(), SmallVec::<_, 1>::new());
-        let puts = effects.iter().enumerate();
-        let puts = puts.filter_map(|(place, effect)| Some((place, candidate(effect)?)));
-        for (place, (key, value, lease)) in puts.take(DIFFERENCE_ENTRY_PUTS_MAX) {
+        let slots = script.steps.iter_mut().filter_map(Step::built_mut);
+        let puts = effects.iter().zip(slots).enumerate();
+        let puts = puts.filter_map(|(place, (put, slot))| Some((place, candidate(put)?, slot)));
+        for (place, (key, value, lease), slot) in puts.take(DIFFERENCE_ENTRY_PUTS_MAX) {
             let attempts = self.attempts.of(key);
             if attempts.skips_next() {
                 continue;
@@ -124,22 +202,19 @@ impl Keyspace {
             if earlier.put_of(key).is_some() || is_deleted {
                 continue;
             }
-            steps.take_many(DIFFERENCE_STEPS + Steps::of_bytes(value.len() + base.value_bytes()));
-            steps.take_many(base.expand_steps());
-            let base = base.newest_plain();
-            let frame = codec::compress_verified(value, base.value(), value.len() / 2);
-            // The base is checked last, so that a bit which flips meanwhile is noticed too.
-            if frame.is_some() {
-                base.assert_intact();
-            }
-            attempts.note(frame.is_some());
-            found.extend(frame.map(|frame| {
+            let at = Revision::of_effect(script.revision, place);
+            *slot = match slot.take() {
+                Some(forwarded) => (forwarded.frame.len() <= value.len() / 2).then_some(forwarded),
+                None => compress_next(base, (at, lease), value, steps),
+            };
+            attempts.note(slot.is_some());
+            found.extend(slot.as_ref().map(|built| {
                 let difference = Difference {
                     key: key.clone(),
                     lease,
                     value_bytes: value.len() as u32,
-                    checksum: xxh3_64(value),
-                    frame: frame.into(),
+                    checksum: built.record.checksum(),
+                    frame: built.frame.clone(),
                 };
                 (place, Box::new(difference))
             }));
@@ -158,16 +233,19 @@ impl Keyspace {
         &self,
         difference: &ArchivedDifference,
         at: Revision,
+        built: Option<Box<Built>>,
         steps: &mut Steps,
     ) -> Option<(Record, (Revision, usize))> {
         let base = self.keys.find(&difference.key)?.newest();
-        steps.take_many(base.expand_steps());
-        let base = base.newest_plain();
-        let (lease, mut is_complete) = (difference.lease.to_native(), false);
-        let record = base.next(at, lease, difference.value_bytes()?, |value| {
-            is_complete = codec::expand(&difference.frame, base.value(), value);
-        });
-        (is_complete && base.is_live() && record.checksum() == difference.checksum)
+        let record = match built.filter(|built| built.is_that_of(difference, base, at)) {
+            Some(built) => built.record,
+            None => {
+                let (lease, size) = (difference.lease.to_native(), difference.value_bytes()?);
+                steps.take_many(REBUILD_STEPS + Steps::of_bytes(size) + base.expand_steps());
+                expand_next(&base.newest_plain(), (at, lease), &difference.frame, size)?
+            }
+        };
+        (base.is_live() && record.checksum() == difference.checksum)
             .then(|| (record, (base.revision(), base.value_bytes())))
     }
 
@@ -208,11 +286,14 @@ fn text_bytes(effect: &Effect) -> usize {
     }
 }
 
-/// Returns whether `value` may be logged as the difference from this version. zstd reads all of a base, so that must not be
-/// much larger than the value.
+/// Returns whether `value` may be logged as the difference from this version.
 fn suits(newest: &Record, value: &[u8]) -> bool {
-    (DIFFERENCE_VALUE_BYTES_MIN..=2 * value.len()).contains(&newest.value_bytes())
-        && (newest.version() + 1) % WHOLE_VERSION_INTERVAL != 0
+    is_base_for(newest, value) && (newest.version() + 1) % WHOLE_VERSION_INTERVAL != 0
+}
+
+/// Returns whether a version has the size of a base. zstd reads all of it, so it must not be much larger than the value.
+pub(super) fn is_base_for(base: &Record, value: &[u8]) -> bool {
+    (DIFFERENCE_VALUE_BYTES_MIN..=2 * value.len()).contains(&base.value_bytes())
 }
 
 /// Recent attempts for each kind of key. Kinds with the same hash share a place.

@@ -6,6 +6,7 @@
 pub mod codec;
 pub mod difference;
 pub(super) mod dropped;
+mod guarded;
 pub mod packed;
 pub(super) mod record;
 

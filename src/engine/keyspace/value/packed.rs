@@ -25,15 +25,22 @@ use crate::keyspace::walk::state::StateVersion;
 /// Bytes of a packed value before its zstd frame: the size of the value as u32, and its XXH3-64.
 const HEAD_BYTES: usize = 12;
 
-/// Stored bytes of a packed value, in memory and in a checkpoint.
+/// Stored bytes of a packed value, in memory, in a checkpoint and in a forward.
 #[derive(Clone, Copy)]
 pub(in crate::keyspace) struct PackedValue<'a> {
     pub(in crate::keyspace) value_bytes: usize,
-    checksum: u64,
-    frame: &'a [u8],
+    pub(super) checksum: u64,
+    pub(super) frame: &'a [u8],
 }
 
 impl<'a> PackedValue<'a> {
+    pub(super) fn head(value_bytes: usize, checksum: u64) -> [u8; HEAD_BYTES] {
+        let mut head = [0; HEAD_BYTES];
+        head[..4].copy_from_slice(&(value_bytes as u32).to_le_bytes());
+        head[4..].copy_from_slice(&checksum.to_le_bytes());
+        head
+    }
+
     /// Returns `None` if no member packs a value like that.
     pub(in crate::keyspace) fn parse(stored: &'a [u8]) -> Option<PackedValue<'a>> {
         let (size, rest) = stored.split_first_chunk()?;
@@ -93,8 +100,7 @@ impl Plain<'_> {
             .chain([self])
             .for_each(|plain| plain.assert_intact());
         Some(self.with_stored(form, HEAD_BYTES + frame.len(), |stored| {
-            stored[..4].copy_from_slice(&(value.len() as u32).to_le_bytes());
-            stored[4..HEAD_BYTES].copy_from_slice(&self.checksum().to_le_bytes());
+            stored[..HEAD_BYTES].copy_from_slice(&PackedValue::head(value.len(), self.checksum()));
             stored[HEAD_BYTES..].copy_from_slice(&frame);
         }))
     }

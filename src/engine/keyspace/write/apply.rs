@@ -27,7 +27,7 @@ use crate::keyspace::read::answer::{self, Packer, Parts};
 use crate::keyspace::read::range::Scan;
 use crate::keyspace::request::{DeleteRangeResponse, PutResponse, ResponseOp, TxnResponse};
 use crate::keyspace::revision::{Revision, View};
-use crate::keyspace::steps::{DELETE_STEPS, PUT_STEPS, REBUILD_STEPS, Steps};
+use crate::keyspace::steps::{DELETE_STEPS, PUT_STEPS, Steps};
 use crate::keyspace::value::difference::ArchivedDifference;
 use crate::keyspace::value::record::{Form, Key, Record, packable_bytes};
 use crate::keyspace::{Busy, Keyspace, Mark, TruncateJob, VERSION_OVERHEAD_BYTES, key_bytes, v2};
@@ -289,7 +289,7 @@ impl ApplyJob {
                     response,
                 });
             }
-            Some(Step::Effect { prev_kv }) => {
+            Some(Step::Effect { prev_kv, .. }) => {
                 let prev_kv = *prev_kv;
                 return self.apply_effect(keyspace, effect(self.effects_done), prev_kv, steps);
             }
@@ -523,10 +523,14 @@ impl ApplyJob {
     ) -> bool {
         if !matches!(self.active, Active::Undo(_)) {
             let at = self.next_revision();
-            if let Some((record, previous)) = keyspace.rebuild(difference, at, steps) {
+            let step = self
+                .script
+                .as_mut()
+                .map(|it| &mut it.steps[self.steps_done]);
+            let built = step.and_then(|step| step.built_mut()?.take());
+            if let Some((record, previous)) = keyspace.rebuild(difference, at, built, steps) {
                 let size = record.value_bytes();
-                let charge = keyspace.reclaim.charge();
-                steps.take_many(REBUILD_STEPS + PUT_STEPS + Steps::of_bytes(size) + charge);
+                steps.take_many(PUT_STEPS + keyspace.reclaim.charge());
                 keyspace.tally.differences += 1;
                 keyspace.tally.saved_bytes += (size - difference.frame.len()) as u64;
                 let put = Put {

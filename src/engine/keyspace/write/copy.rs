@@ -162,7 +162,7 @@ impl Keyspace {
             let revision = batch.floor;
             effects.push(Effect::Compact { revision });
         }
-        let steps = effects.iter().map(|_| Step::Effect { prev_kv: false });
+        let steps = effects.iter().map(|_| Step::effect(false));
         let script = Script {
             steps: steps.chain([Step::Copied]).collect(),
             revision: self.head_revision(),

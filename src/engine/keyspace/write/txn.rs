@@ -30,9 +30,10 @@ use crate::keyspace::request::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyRange, KeyspaceError, PutRequest,
     RangeRequest, RequestOp, TxnRequest,
 };
-use crate::keyspace::revision::View;
+use crate::keyspace::revision::{Revision, View};
 use crate::keyspace::steps::{COUNT_STEPS, Steps};
 use crate::keyspace::value::Value;
+use crate::keyspace::value::difference::Built;
 use crate::keyspace::value::record::{Form, Key, Record};
 use crate::keyspace::{Busy, Keyspace};
 
@@ -65,8 +66,11 @@ const _: () = assert!(size_of::<Plan>() <= MOVED_BYTES_MAX);
 pub(in crate::keyspace) enum Step {
     /// A read inside a transaction.
     Range(Box<RangeRequest>),
-    /// The next effect.
-    Effect { prev_kv: bool },
+    /// The next effect, and its version if the leader has built that already.
+    Effect {
+        prev_kv: bool,
+        built: Option<Box<Built>>,
+    },
     /// A deletion that finds nothing, and so has no effect.
     NothingDeleted,
     /// A transaction begins.
@@ -79,6 +83,23 @@ pub(in crate::keyspace) enum Step {
     Copied,
 }
 
+impl Step {
+    pub(in crate::keyspace) fn effect(prev_kv: bool) -> Step {
+        Step::Effect {
+            prev_kv,
+            built: None,
+        }
+    }
+
+    /// Returns `None` for a step without an effect.
+    pub(in crate::keyspace) fn built_mut(&mut self) -> Option<&mut Option<Box<Built>>> {
+        match self {
+            Step::Effect { built, .. } => Some(built),
+            _ => None,
+        }
+    }
+}
+
 impl Keyspace {
     /// Plans a put against the head.
     ///
@@ -86,6 +107,7 @@ impl Keyspace {
     /// [`KeyspaceError::LeaseNotFound`]; [`KeyspaceError::KeyNotFound`] when there is nothing to keep.
     pub fn plan_put(&self, request: PutRequest) -> Result<Plan, KeyspaceError> {
         self.assert_free();
+        assert!(!request.is_difference, "a difference without a guard");
         self.check_lease(request.lease)?;
         let prev_kv = request.prev_kv;
         let effect = put_effect(request, |key| self.kept_at(key, self.head_revision()))?;
@@ -153,7 +175,7 @@ impl Keyspace {
             id,
             remaining_seconds,
         };
-        let steps = leases.iter().map(|_| Step::Effect { prev_kv: false });
+        let steps = leases.iter().map(|_| Step::effect(false));
         Plan {
             effects: leases.iter().map(effect).collect(),
             script: Script {
@@ -200,7 +222,7 @@ impl Keyspace {
     }
 
     pub(in crate::keyspace) fn plan_one(&self, effect: Effect, prev_kv: bool) -> Plan {
-        self.plan_step(vec![effect], Step::Effect { prev_kv })
+        self.plan_step(vec![effect], Step::effect(prev_kv))
     }
 
     #[inline]
@@ -492,11 +514,18 @@ impl PlanJob {
                     };
                     self.measure(keyspace, Measurement::of_all(&range, self.revision), steps);
                 }
-                let keeps_value = request.ignore_value;
-                let effect = put_effect(request, |key| self.kept(keyspace, key, steps))?;
-                if let Effect::Put { value, .. } = &effect
-                    && keeps_value
+                let (keeps_value, is_difference) = (request.ignore_value, request.is_difference);
+                let mut effect = put_effect(request, |key| self.kept(keyspace, key, steps))?;
+                let mut built = None;
+                if let Effect::Put { key, value, lease } = &mut effect
+                    && (keeps_value || is_difference)
                 {
+                    if is_difference {
+                        let at = Revision::of_effect(self.revision, self.effects.len());
+                        let version =
+                            keyspace.build_forwarded((key, value), (at, *lease), steps)?;
+                        *value = built.insert(version).value();
+                    }
                     // Each kept value may be an expanded copy, so the plan must fail before the entry does.
                     self.usage.kept_bytes += value.len() as u64;
                     if self.usage.kept_bytes > ENTRY_SIZE_BYTES_MAX && self.keys_max.is_some() {
@@ -504,7 +533,7 @@ impl PlanJob {
                     }
                 }
                 self.effects.push(effect);
-                self.steps.push(Step::Effect { prev_kv });
+                self.steps.push(Step::Effect { prev_kv, built });
             }
             // Only a repeated transaction has deletions in this view.
             RequestOp::DeleteRange(_) if self.view == View::Committed => {
@@ -605,7 +634,7 @@ impl PlanJob {
             key: range.key,
             range_end: range.range_end,
         });
-        self.steps.push(Step::Effect { prev_kv });
+        self.steps.push(Step::effect(prev_kv));
     }
 
     /// Goes on with the branch that the innermost transaction takes.

@@ -29,6 +29,7 @@
 //! to it, down to one, which probes for room. Each response adds one, and each tick without a refusal doubles them: a
 //! response that is late or lost holds up nothing else.
 
+mod differences;
 mod local;
 pub(crate) mod overdue;
 
@@ -41,11 +42,12 @@ use super::size::{answer_bytes, request_cost_bytes};
 use super::writes::QueuedWrite;
 use crate::base::limits::{
     SHARD_FORWARD_OVERDUE, SHARD_FORWARDED_ANSWERS_BYTES_MAX, SHARD_FORWARDED_BYTES_MAX,
-    SHARD_FORWARDED_LINGER, SHARD_FORWARDED_REQUESTS_MAX,
+    SHARD_FORWARDED_LINGER, SHARD_FORWARDED_REQUESTS_MAX, SLICE_STEPS_MAX,
 };
 use crate::base::planted::Defect;
 use crate::base::{Index, Instant, MemberId, Term};
 use crate::keyspace::auth::Principal;
+use crate::keyspace::steps::Steps;
 use crate::raft::{Position, Role};
 use crate::shard::Shard;
 use crate::shard::event::{
@@ -434,7 +436,18 @@ impl Shard {
             .filter(|_| !self.requests.forwards.leader_lost)
     }
 
-    /// Sends the writes that wait for evaluation to the leader, as far as there is room.
+    /// Returns whether the leader has room for the first write of the queue.
+    #[inline]
+    pub(in crate::shard) fn can_forward(&self) -> bool {
+        self.requests.writes.first().is_some_and(|first| {
+            let leader = self.raft.leader().filter(|id| *id != self.raft.id());
+            let forwards = &self.requests.forwards;
+            leader.is_some_and(|to| forwards.may_send(to, request_cost_bytes(&first.request)))
+        })
+    }
+
+    /// Sends the writes that wait for evaluation to the leader, as far as there is room. Their differences have a slice of
+    /// their own, because the applies of a follower that lags would leave them none.
     pub(in crate::shard) fn forward_writes(&mut self, now: Instant) {
         let Some(leader) = self.raft.leader() else {
             return;
@@ -444,11 +457,8 @@ impl Shard {
         }
         // The members that forwarded these believed that this member leads.
         self.refuse_forwarded();
-        while let Some(first) = self.requests.writes.first() {
-            let bytes = request_cost_bytes(&first.request);
-            if !self.requests.forwards.may_send(leader, bytes) {
-                break;
-            }
+        let steps = &mut Steps::new(SLICE_STEPS_MAX);
+        while !steps.spent() && self.can_forward() {
             let write = self.requests.next_write().expect("just seen");
             let deadline = self
                 .requests
@@ -456,7 +466,8 @@ impl Shard {
                 .get(write.key)
                 .expect("it is pending")
                 .deadline;
-            let body = write.request.clone();
+            let mut body = write.request.clone();
+            self.shrink_forward(&mut body, &write.caller, steps);
             let user = write.caller.user().cloned();
             let term = is_of_keys(&body).then(|| self.raft.term());
             let forwards = &mut self.requests.forwards;

@@ -95,7 +95,7 @@ fn range_bytes(range: &KeyRange) -> u64 {
 }
 
 fn put_bytes(put: &PutRequest) -> u64 {
-    (put.key.len() + put.value.len()) as u64
+    (put.key.len() + put.value_bytes()) as u64
 }
 
 fn txn_bytes(txn: &TxnRequest) -> u64 {

@@ -329,10 +329,7 @@ impl Shard {
             return self.wait_at_head(recipient, Err(Refusal::Keyspace(limit.into())));
         }
         let saved_bytes = match self.may_write(Feature::Differences) {
-            true => self
-                .state
-                .keyspace
-                .make_differences(&mut plan.effects, steps),
+            true => self.state.keyspace.make_differences(&mut plan, steps),
             false => 0,
         };
         let body = match recipient.forward {
@@ -639,7 +636,7 @@ pub(in crate::shard) fn cost_bytes(request: &WriteRequest, keyspace: &Keyspace) 
 fn put_cost_bytes(put: &PutRequest, keyspace: &Keyspace) -> u64 {
     let value_bytes = match put.ignore_value {
         true => keyspace.value_bytes(&put.key, keyspace.head_revision()),
-        false => put.value.len() as u64,
+        false => put.value_bytes() as u64,
     };
     PUT_COST_BYTES + put.key.len() as u64 + value_bytes
 }

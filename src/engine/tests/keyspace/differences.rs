@@ -8,6 +8,7 @@ use kontiki_engine::base::{Index, LeaseId};
 use kontiki_engine::keyspace::Keyspace;
 use kontiki_engine::keyspace::request::*;
 use kontiki_engine::keyspace::steps::Steps;
+use kontiki_engine::keyspace::value::difference::Difference;
 use kontiki_engine::keyspace::write::apply::ApplyJob;
 use kontiki_engine::keyspace::write::effects::Effect;
 
@@ -38,7 +39,7 @@ impl Trio {
         let mut plan = self.leader.plan(write.clone()).expect("a valid write");
         let keyspace = &mut self.leader.keyspace;
         let before = keyspace.tally().saved_bytes;
-        let saved_bytes = keyspace.make_differences(&mut plan.effects, &mut Steps::new(1));
+        let saved_bytes = keyspace.make_differences(&mut plan, &mut Steps::new(1));
         let (entry, index) = (archive(&plan.effects), keyspace.applied_index().next());
         let job = ApplyJob::lead(keyspace, index, plan.script);
         let applied = self.leader.finish(job, &entry);
@@ -176,8 +177,8 @@ fn back_off() {
         let mut plan = trio
             .leader
             .plan(Write::Put(put("/r/secrets/a/k", &random(seed, 600))));
-        let (effects, mut steps) = (&mut plan.as_mut().unwrap().effects, Steps::new(100));
-        trio.leader.keyspace.make_differences(effects, &mut steps);
+        let (plan, mut steps) = (plan.as_mut().unwrap(), Steps::new(100));
+        trio.leader.keyspace.make_differences(plan, &mut steps);
         attempts += usize::from(steps.left() < 100);
         if seed == 0 {
             trio.put("/r/secrets/a/k", &random(u64::MAX, 600));
@@ -262,5 +263,39 @@ fn failed_apply() {
                 .write(Write::Put(put("b", b"")))
                 .expect("a put");
         }
+    }
+}
+
+/// Goal: a leader keeps the version that it has verified only if the staged entry still gives it. After a flip of any bit
+/// there, it ends as its followers would.
+#[test]
+fn flip_in_a_staged_difference() {
+    let flips: [fn(&mut Difference); 6] = [
+        |it| it.frame = it.frame.iter().map(|byte| byte ^ 1).collect(),
+        |it| it.checksum ^= 1,
+        |it| it.value_bytes ^= 1,
+        |it| it.key = "j".into(),
+        |it| it.lease ^= 1,
+        |_| {},
+    ];
+    for (place, flip) in flips.into_iter().enumerate() {
+        let mut trio = Trio::new();
+        trio.put("j", &random(1, 1_000));
+        trio.put("k", &document(1_000, 1));
+        let update = Write::Put(put("k", &document(1_000, 2)));
+        let mut plan = trio.leader.plan(update).expect("a valid write");
+        let (leader, follower) = (&mut trio.leader.keyspace, &mut trio.follower.keyspace);
+        leader.make_differences(&mut plan, &mut Steps::new(1));
+        let Effect::Difference(difference) = &mut plan.effects[0] else {
+            panic!("a whole value");
+        };
+        flip(difference);
+        let (entry, index) = (archive(&plan.effects), Index(3));
+        let [mut led, mut followed] = [(); 2].map(|()| Steps::new(1_000));
+        ApplyJob::lead(leader, index, plan.script).run(leader, effects(&entry), &mut led);
+        ApplyJob::replay(follower, index).run(follower, effects(&entry), &mut followed);
+        assert_eq!(leader.failed_index().is_some(), place < 4, "flip {place}");
+        assert_eq!(leader.digest(index), follower.digest(index));
+        assert_eq!(led.left() > followed.left(), matches!(place, 1 | 5));
     }
 }

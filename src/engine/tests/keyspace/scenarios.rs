@@ -109,6 +109,7 @@ fn put() -> impl Strategy<Value = PutRequest> {
     let lease = prop_oneof![3 => Just(LeaseId(0)), 1 => lease()];
     (key(), value(), flags, lease).prop_map(
         |(key, value, (prev_kv, ignore_value, ignore_lease), lease)| PutRequest {
+            is_difference: false,
             key,
             value: if ignore_value { Bytes::new() } else { value },
             lease: if ignore_lease { LeaseId(0) } else { lease },

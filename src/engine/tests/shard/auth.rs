@@ -21,7 +21,7 @@ use crate::shard::group::Group;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn user(name: &str) -> Caller {
+pub(crate) fn user(name: &str) -> Caller {
     Caller::User(Principal {
         name: name.into(),
         proof: Proof::Certificate,
@@ -36,7 +36,7 @@ pub(crate) fn signed(name: &str, revision: u64) -> Caller {
     })
 }
 
-fn grant(role: &str, access: Access, key: &str, end: &str) -> Change {
+pub(crate) fn grant(role: &str, access: Access, key: &str, end: &str) -> Change {
     Change::Grant {
         role: role.into(),
         permission: Permission {
@@ -79,7 +79,7 @@ pub(crate) fn users() -> Vec<Change> {
 
 impl Group {
     /// Three members, at which ann may use the key `a`.
-    fn with_users() -> Group {
+    pub(crate) fn with_users() -> Group {
         let mut group = Group::start(3, 1 << 20);
         users()
             .into_iter()
@@ -88,7 +88,7 @@ impl Group {
         group
     }
 
-    fn change_auth(&mut self, change: Change) {
+    pub(crate) fn change_auth(&mut self, change: Change) {
         assert_eq!(
             self.error_of(self.leader(), &user("root"), change.into()),
             None

@@ -15,9 +15,9 @@ use crate::shard::driver::{Disk, Driver, put, settings};
 use crate::shard::group::Group;
 
 /// Below the size from which writes wait for their turn.
-const VALUE_BYTES: usize = 16_000;
+pub(crate) const VALUE_BYTES: usize = 16_000;
 
-fn document(edit: u32) -> Vec<u8> {
+pub(crate) fn document(edit: u32) -> Vec<u8> {
     let mut value = vec![0; VALUE_BYTES];
     fastrand::Rng::with_seed(1).fill(&mut value);
     value[..4].copy_from_slice(&edit.to_le_bytes());
@@ -25,7 +25,7 @@ fn document(edit: u32) -> Vec<u8> {
 }
 
 /// Returns three members that hold the first version of `k`, and may end.
-fn with_document() -> Group {
+pub(crate) fn with_document() -> Group {
     let mut group = Group::start(3, 1 << 20);
     group
         .call(group.leader(), put("k", document(0)))

@@ -157,11 +157,11 @@ fn downgrade_holds_only_higher_levels() {
     assert_eq!(level(&driver), NEXT);
 }
 
-/// Returns three members of the previous release, whose identities have its level.
-fn previous_release() -> Group {
+/// Returns three members of an earlier release, whose identities have its level.
+pub(crate) fn earlier_release(level: FeatureLevel) -> Group {
     let start = |id| {
         let mut settings = settings_of(id, 3, 1 << 20);
-        (settings.level, settings.stored_level) = (FeatureLevel::OLDEST, FeatureLevel::OLDEST);
+        (settings.level, settings.stored_level) = (level, level);
         (MemberId(id), Driver::recover(Disk::default(), settings))
     };
     let mut group = Group {
@@ -176,7 +176,7 @@ fn previous_release() -> Group {
 /// other members commit.
 #[test]
 fn log_waits_for_the_identity() {
-    let mut group = previous_release();
+    let mut group = earlier_release(FeatureLevel::OLDEST);
     let last = group.followers()[0];
     let levels = |group: &Group| {
         let drivers = group.members.values();

@@ -15,6 +15,7 @@ mod fitness;
 mod flags;
 mod forward;
 mod group;
+mod guarded;
 mod heap;
 mod hostile;
 mod install;

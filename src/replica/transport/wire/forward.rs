@@ -88,7 +88,7 @@ enum Outcome {
 }
 
 /// Numbers of refusals. A number is never used again for another one.
-const REFUSALS: [(u8, Refusal); 65] = [
+const REFUSALS: [(u8, Refusal); 66] = [
     (1, Refusal::NoLeader),
     (2, Refusal::LeaderChanged),
     (3, Refusal::TimedOut),
@@ -120,6 +120,7 @@ const REFUSALS: [(u8, Refusal); 65] = [
         27,
         Refusal::Keyspace(KeyspaceError::Limit(WriteLimit::LeaseKeys)),
     ),
+    (28, Refusal::Keyspace(KeyspaceError::Mismatch)),
     (40, Refusal::Membership(MembershipRefusal::NotFound)),
     (41, Refusal::Membership(MembershipRefusal::Exists)),
     (42, Refusal::Membership(MembershipRefusal::PeerUrlExists)),

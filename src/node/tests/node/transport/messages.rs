@@ -122,6 +122,23 @@ pub(crate) fn all() -> Vec<(String, PeerMessage)> {
             },
         },
     );
+    let difference = PutRequest {
+        is_difference: true,
+        ..put_request()
+    };
+    add(
+        "forward with a difference".into(),
+        PeerMessage::Forward {
+            request: 1,
+            patience: Duration::from_secs(7),
+            term: Some(Term(7)),
+            user: None,
+            body: WriteRequest::Txn(TxnRequest {
+                success: vec![RequestOp::Put(put_request()), RequestOp::Put(difference)],
+                ..TxnRequest::default()
+            }),
+        },
+    );
     all
 }
 
@@ -347,6 +364,7 @@ fn put_request() -> PutRequest {
         prev_kv: true,
         ignore_value: false,
         ignore_lease: true,
+        is_difference: false,
     }
 }
 
