@@ -33,5 +33,5 @@ pub use recording::{
 };
 pub use retention::Retained;
 pub use stages::{BUCKETS, Breakdown, STAGES, SampledCall, Syncs, bucket, bucket_us};
-pub use summary::{Incident, Share, Summary};
+pub use summary::{Incident, OrderingLimit, Share, Summary};
 pub use timeline::Timeline;

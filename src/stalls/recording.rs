@@ -80,6 +80,9 @@ pub struct Second {
     pub sync_ms: Option<f32>,
     /// Share of the time in which each core has worked.
     pub core_loads: Vec<f32>,
+    /// Estimated share of the time that each core has spent on its shards and their peer connections.
+    #[serde(default)]
+    pub ordering_loads: Vec<f32>,
     /// Longest sleep of each core that may hide a pause.
     pub sleeps_us: Vec<u32>,
 }

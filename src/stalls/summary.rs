@@ -13,6 +13,10 @@ use crate::timeline::Timeline;
 
 /// Shortest stall that [`Timeline::incidents`] lists.
 const INCIDENT_US_MIN: u32 = 10_000;
+/// Saturated seconds that make an [`OrderingLimit`]. The estimate for a single second is rough.
+const LIMIT_SECONDS_MIN: usize = 5;
+/// Share of those seconds, in percent, above which the rest of the core's work matters little.
+const LIMIT_PERCENT_MIN: f32 = 70.0;
 
 /// A member measures a call from the time at which it reads it. So calls lack the member's pauses before that.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -29,6 +33,16 @@ pub struct Summary {
     pub stalls: Vec<Incident>,
     /// Stages of typical calls.
     pub stages: Vec<Breakdown>,
+    pub ordering_limits: Vec<OrderingLimit>,
+}
+
+/// Time in which a member had a saturated core, mostly with work that no further core can take over.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct OrderingLimit {
+    pub member: String,
+    pub seconds: usize,
+    /// Share of that time which the work has taken.
+    pub percent: f32,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -95,7 +109,22 @@ impl Timeline {
                 begin_us: i64::MIN,
                 end_us: i64::MAX,
             }),
+            ordering_limits: self.ordering_limits(),
         }
+    }
+
+    fn ordering_limits(&self) -> Vec<OrderingLimit> {
+        let limits = self.members.iter().map(|(id, member)| {
+            let seconds = member.saturated.len();
+            OrderingLimit {
+                member: self.name(*id),
+                seconds,
+                percent: 100.0 * (member.saturated.iter().sum::<f32>() / seconds as f32).min(1.0),
+            }
+        });
+        limits
+            .filter(|it| it.seconds >= LIMIT_SECONDS_MIN && it.percent >= LIMIT_PERCENT_MIN)
+            .collect()
     }
 
     fn advice(slowest: &[Share], stalls: &[Incident]) -> Option<String> {

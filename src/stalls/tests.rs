@@ -537,3 +537,30 @@ fn any_numbers() {
         );
     }
 }
+
+/// Goal: a core is the limit only if it is saturated for some seconds, and mostly orders. An older member reports nothing.
+#[test]
+fn ordering_limit() {
+    let limits = |count: i64, core_load: f32, ordering_loads: &[f32]| {
+        let seconds = (1..=count).map(|at| Second {
+            end_us: at * 1_000_000,
+            core_loads: vec![core_load, 1.0],
+            ordering_loads: ordering_loads.to_vec(),
+            ..Second::default()
+        });
+        let recording = Recording {
+            now_us: count * 1_000_000,
+            seconds: seconds.collect(),
+            ..Recording::default()
+        };
+        let mut timeline = Timeline::default();
+        timeline.add(recording, 0);
+        let limits = timeline.summary(0).ordering_limits.into_iter();
+        Vec::from_iter(limits.map(|limit| (limit.seconds, limit.percent)))
+    };
+    assert_eq!(limits(8, 0.95, &[0.75, 0.0]), [(8, 75.0)]);
+    assert_eq!(limits(4, 0.95, &[0.75, 0.0]), []);
+    assert_eq!(limits(8, 0.8, &[0.75, 0.0]), []);
+    assert_eq!(limits(8, 0.95, &[0.5, 0.0]), []);
+    assert_eq!(limits(8, 0.95, &[]), []);
+}

@@ -7,6 +7,8 @@ use crate::stages::{SampledCall, Syncs};
 
 /// Bound for the times of a member, so that no arithmetic on them overflows.
 const TIME_US_MAX: i64 = 1 << 54;
+/// Load from which a core has no time to spare.
+const SATURATED_LOAD: f32 = 0.9;
 
 #[derive(Debug, Default)]
 pub struct Timeline {
@@ -23,6 +25,8 @@ pub(crate) struct Member {
     pub(crate) stalls: BySecond<Stall>,
     pub(crate) calls: BySecond<SlowCall>,
     pub(crate) call_count: u64,
+    /// Highest [`Second::ordering_loads`](crate::Second::ordering_loads) of the saturated cores, in each second with any.
+    pub(crate) saturated: Vec<f32>,
     pub(crate) sampled: Vec<SampledCall>,
     pub(crate) syncs: Vec<Syncs>,
     /// Each recorded second, with its [`Second::sleeps_us`](crate::Second::sleeps_us).
@@ -91,6 +95,10 @@ impl Timeline {
         for second in recording.seconds {
             if shifted(second.end_us) > known_us {
                 member.call_count = member.call_count.saturating_add(second.calls);
+                let loads = second.core_loads.iter().zip(&second.ordering_loads);
+                let saturated = loads.filter(|(load, _)| **load >= SATURATED_LOAD);
+                let ordering = saturated.map(|(_, ordering)| *ordering).reduce(f32::max);
+                member.saturated.extend(ordering);
             }
             add_second(shifted(second.end_us), second.sleeps_us);
         }

@@ -30,6 +30,7 @@ struct Totals {
     sync_seconds: f64,
     sync_buckets: [u64; BUCKETS],
     idle_nanos: Vec<u64>,
+    ordering: Vec<Duration>,
 }
 
 impl Sampler {
@@ -76,6 +77,9 @@ impl Sampler {
             core_loads: idle
                 .map(|(before, after)| (1.0 - rate(*before, *after) / 1e9).max(0.0))
                 .collect(),
+            ordering_loads: (before.ordering.iter().zip(&after.ordering))
+                .map(|(before, after)| (*after - *before).as_secs_f32() / seconds)
+                .collect(),
         };
         (second, Syncs { end_us, counts })
     }
@@ -93,6 +97,7 @@ impl Totals {
             failed: errors
                 .flat_map(|code| methods().map(move |method| ended(*method, code)))
                 .sum(),
+            ordering: Vec::from_iter(metrics.cores().map(|(_, stats)| stats.read().ordering)),
             syncs: METERS.log_sync.get_sample_count(),
             sync_seconds: METERS.log_sync.get_sample_sum(),
             sync_buckets: std::array::from_fn(|at| {

@@ -198,6 +198,15 @@ impl Latency {
             }
             text += &format!("{}\n", shown(advice));
         }
+        for limit in &self.summary.ordering_limits {
+            text += &format!(
+                "\nThe core that orders requests at {} was saturated for {} s, and that work took {:.0} % of its time.\n\
+                 More cores do not raise this limit. Use a faster CPU, or divide the keys into shards.\n",
+                shown(&limit.member),
+                limit.seconds,
+                limit.percent
+            );
+        }
         if !self.summary.stalls.is_empty() {
             text += &format!(
                 "\nLongest stalls in the last {seconds} s, whether or not they delayed a request:\n"

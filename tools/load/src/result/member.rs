@@ -61,6 +61,9 @@ pub struct Reading {
     /// Mean time of a sync of the log.
     pub sync_mean_ns: Option<f64>,
     pub leader_changes: Option<u64>,
+    /// Seconds in which the busiest core has ordered requests, and the revisions that were written meanwhile.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ordering: Option<(f64, u64)>,
 }
 
 impl MemberResult {
@@ -78,6 +81,15 @@ impl MemberResult {
     pub(crate) fn mean(&self, of: fn(&Reading) -> Option<f64>) -> f64 {
         let values = self.readings.iter().filter_map(of);
         values.clone().sum::<f64>() / values.count() as f64
+    }
+
+    /// Returns the time of the member's busiest core for each write, with the reads beside it; NaN without writes, or for an etcd.
+    pub(crate) fn ordering_ns(&self) -> f64 {
+        let readings = self.readings.iter().filter_map(|reading| reading.ordering);
+        match readings.fold((0.0, 0.0), |sum, it| (sum.0 + it.0, sum.1 + it.1 as f64)) {
+            (seconds, writes) if seconds > 0.0 && writes > 0.0 => seconds * 1e9 / writes,
+            _ => f64::NAN,
+        }
     }
 
     /// Returns the leader changes that the member has seen; `None` without metrics.

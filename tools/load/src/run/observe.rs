@@ -226,6 +226,9 @@ fn reading((from, before): &(f64, Metrics), (until, after): &(f64, Metrics)) -> 
         .filter(|count| is_long && *count > 0.0);
     let sync_seconds = growth("etcd_disk_wal_fsync_duration_seconds_sum");
     let cpu_seconds = growth("process_cpu_seconds_total").filter(|_| is_long);
+    let [earlier, later] =
+        [before, after].map(|it| it.series("kontiki_core_ordering_seconds_total"));
+    let ordering_seconds = earlier.zip(later).map(|(from, until)| until.1 - from.1);
     Reading {
         at_seconds: from.midpoint(*until),
         cpu_share: cpu_seconds.map(|seconds| seconds / (until - from)),
@@ -233,12 +236,16 @@ fn reading((from, before): &(f64, Metrics), (until, after): &(f64, Metrics)) -> 
             .zip(syncs)
             .map(|(seconds, count)| seconds * 1e9 / count),
         leader_changes: growth("etcd_server_leader_changes_seen_total").map(|count| count as u64),
+        ordering: ordering_seconds
+            .reduce(f64::max)
+            .zip(growth("etcd_debugging_mvcc_current_revision").map(|count| count as u64)),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::result::MemberResult;
 
     /// Goal: only events between two pages of one process count.
     #[test]
@@ -268,6 +275,40 @@ mod tests {
             &["a leader change", "a sync of over 64 ms at m2"],
         );
         check(page(2, 2, [5, 5, 6, 7]), &["a restart of m2"]);
+    }
+
+    /// Goal: the time of a write comes from all readings and the busiest core, and only from a member that reports it.
+    #[test]
+    fn ordering_time_of_a_write() {
+        let page = |seconds: f64, revision: u32| {
+            let text = format!(
+                "kontiki_core_ordering_seconds_total{{core=\"0\"}} {seconds}\n\
+                 kontiki_core_ordering_seconds_total{{core=\"1\"}} {seconds}\n\
+                 etcd_debugging_mvcc_current_revision {revision}\n"
+            );
+            (0.0, Metrics(text))
+        };
+        let etcd = (
+            0.0,
+            Metrics("etcd_debugging_mvcc_current_revision 1\n".into()),
+        );
+        let time_ns = |pages: &[(f64, Metrics)]| {
+            let readings = pages
+                .array_windows()
+                .map(|[before, after]| reading(before, after));
+            let readings = readings.collect();
+            MemberResult {
+                readings,
+                ..MemberResult::default()
+            }
+            .ordering_ns()
+        };
+        assert_eq!(
+            time_ns(&[page(0.0, 1), page(0.5, 1), page(1.0, 100_001)]),
+            10_000.0
+        );
+        assert!(time_ns(&[page(0.0, 1), page(0.5, 1)]).is_nan());
+        assert!(time_ns(&[page(0.0, 1), etcd]).is_nan());
     }
 
     /// Goal: a reading has the growth of all series of a metric, and nothing after a restart.

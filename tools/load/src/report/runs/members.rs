@@ -10,7 +10,7 @@ pub(super) fn table(shown: &Shown<'_>) -> Vec<Block> {
     if rows.is_empty() {
         return Vec::new();
     }
-    let table = shown
+    let mut table = shown
         .table(&rows)
         .name("member", |(_, member)| member.name.as_str())
         .name("role", |(_, member)| member.role.name())
@@ -22,8 +22,11 @@ pub(super) fn table(shown: &Shown<'_>) -> Vec<Block> {
         })
         .figure("CPU", Unit::Share, |(_, member)| {
             member.mean(|reading| reading.cpu_share)
-        })
-        .count("leader changes", |(_, member)| member.leader_changes());
+        });
+    if rows.iter().any(|(_, it)| it.ordering_ns().is_finite()) {
+        table = table.figure("ordering", Unit::Nanoseconds, |(_, it)| it.ordering_ns());
+    }
+    let table = table.count("leader changes", |(_, member)| member.leader_changes());
     vec![table.block()]
 }
 
