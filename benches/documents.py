@@ -4,15 +4,18 @@
     benches/documents.py writes target/release --etcd target/etcd/newest/etcd
     benches/documents.py ordering target/release --etcd target/etcd/newest/etcd
     benches/documents.py state target/release
+    benches/documents.py replay target/release
 
 `writes` saturates three members with the workload `kubernetes`, for Kontiki and etcd in turn. `state` fills one member with
 30 GB of documents, half of them history, within a budget of 8 GiB. It needs 12 GiB of memory, and 40 GB of disk.
 `ordering` measures the serial CPU time of a write at the leader: Kontiki's metric, and etcd's apply loop and commits of its
-backend, which share a lock. It needs Go, for etcd's profile. All print CSV, and keep their data in TMPDIR.
+backend, which share a lock. It needs Go, for etcd's profile. `replay` restarts a member with 1.5 GB of documents in its log,
+on one CPU and on two. All print CSV, and keep their data in TMPDIR.
 """
 
 import argparse
 import json
+import os
 import re
 import subprocess
 import sys
@@ -35,6 +38,7 @@ compression: 2.7, order: sequential, put: 1/s}}]}}"
 POD_BYTES = 12_100
 PUTS = "{{prefixes: [{{prefix: /values/, keys: 10000, value-size: {size}, put: 1/s}}]}}"
 ORDERING_SECONDS = 15
+REPLAY_BYTES = 1.5e9
 
 
 class Member:
@@ -172,6 +176,25 @@ def measure_ordering(programs: Path, etcd: Path, pairs: int) -> None:
             print(f"{name},{clients},{pair},{ours:.1f},{theirs:.1f}", flush=True)
 
 
+def measure_replay(programs: Path, pairs: int) -> None:
+    flags = [f"--quota-backend-bytes={BUDGET_BYTES}", f"--checkpoint-payload-bytes={BUDGET_BYTES}"]
+    cpus = sorted(os.sched_getaffinity(0))
+    with cluster(programs / "kontiki", 1, flags) as [member], tempfile.NamedTemporaryFile("w", suffix=".yaml") as workload:
+        print(PODS.format(keys=1000), file=workload, flush=True)
+        run_load(programs, [member], [workload.name, f"--total={REPLAY_BYTES / POD_BYTES:.0f}", "--timeout=60s"])
+        print("pair,cpus,plain_bytes,restart_seconds")
+        for pair, count in product(range(pairs), (1, 2)):
+            member.kill()
+            begun = time.monotonic()
+            # The member inherits the CPUs.
+            os.sched_setaffinity(0, cpus[:count])
+            member.start()
+            os.sched_setaffinity(0, cpus)
+            member.wait_until_ready()
+            seconds, size = time.monotonic() - begun, member.metric("etcd_mvcc_db_total_size_in_use_in_bytes")
+            print(f"{pair},{count},{size:.0f},{seconds:.2f}", flush=True)
+
+
 def measure_state(programs: Path, scale: float) -> None:
     keys = int(STATE_BYTES * scale / 2 / POD_BYTES)
     flags = [f"--memory-budget-bytes={BUDGET_BYTES * scale:.0f}", f"--quota-backend-bytes={2 * STATE_BYTES:.0f}"]
@@ -199,16 +222,18 @@ def measure_state(programs: Path, scale: float) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("part", choices=["writes", "ordering", "state"])
+    parser.add_argument("part", choices=["writes", "ordering", "replay", "state"])
     parser.add_argument("programs", type=Path, help="directory with kontiki and kontiki-load")
     parser.add_argument("--etcd", type=Path, default=Path("target/etcd/newest/etcd"))
-    parser.add_argument("--pairs", type=int, default=5, help="pairs of rounds of `writes` and `ordering`")
+    parser.add_argument("--pairs", type=int, default=5, help="pairs of rounds of `writes`, `ordering` and `replay`")
     parser.add_argument("--scale", type=float, default=1, help="factor for the size and the budget of `state`")
     arguments = parser.parse_args()
     if arguments.part == "writes":
         measure_writes(arguments.programs, arguments.etcd, arguments.pairs)
     elif arguments.part == "ordering":
         measure_ordering(arguments.programs, arguments.etcd, arguments.pairs)
+    elif arguments.part == "replay":
+        measure_replay(arguments.programs, arguments.pairs)
     else:
         measure_state(arguments.programs, arguments.scale)
 
