@@ -12,7 +12,7 @@ use kontiki_host::clock::thread_cpu_time;
 use super::scheduler;
 
 /// One poll in this many is measured. It is a prime, so that the sample follows no cycle of tasks.
-const SAMPLE_INTERVAL: u32 = 251;
+const SAMPLE_INTERVAL: u32 = 23;
 
 thread_local! {
     static POLL_COUNT: Cell<u32> = const { Cell::new(0) };
