@@ -164,7 +164,7 @@ pub const PACE_ENTRIES_MIN: u64 = 200;
 
 /// One block of a checkpoint, its header included: what is checked, handed on and written as one.
 pub const CHECKPOINT_BLOCK_BYTES: usize = 64 * KIB as usize;
-/// Rebuilt bytes of entries since the last checkpoint, at least, before the next one is taken.
+/// Bytes of entries since the last checkpoint, at least, before the next one is taken.
 pub const CHECKPOINT_PAYLOAD_BYTES_MIN: u64 = 256 * MIB;
 /// Bytes of the log on disk from which on a checkpoint is due however few entries are in them.
 pub const LOG_BYTES_MAX: u64 = 2 * 1_024 * MIB;

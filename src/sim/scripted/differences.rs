@@ -104,14 +104,14 @@ fn leader_with_a_corrupt_base_stops() {
     cluster.edit(leader);
 }
 
-/// Goal: tiny differences make checkpoints due by the size of their values, so a restart rebuilds only a few of them.
+/// Goal: tiny differences make checkpoints due by half the size of their values, so a restart rebuilds only a few of them.
 #[test]
 fn replay_of_a_flood_is_bounded() {
     const PUTS_PER_CHECKPOINT: u64 = 10;
     let mut cluster = without_checkpoints();
     for member in &mut cluster.members {
         member.conditions.checkpoints.payload_bytes_min =
-            PUTS_PER_CHECKPOINT * DOCUMENT_BYTES as u64;
+            PUTS_PER_CHECKPOINT * DOCUMENT_BYTES as u64 / 2;
     }
     let leader = cluster.begin_document();
     // Fewer versions than would bring a whole one.

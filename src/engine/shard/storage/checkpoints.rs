@@ -34,11 +34,14 @@ use crate::shard::storage::Storage;
 use crate::shard::workers::WorkerJob;
 use crate::wal::{CommitSequence, SegmentSequence};
 
+/// Bytes that differences save for each byte that counts as payload. Workers take half of their replay.
+const SAVED_BYTES_DIVISOR: u64 = 2;
+
 /// Limits that make a checkpoint due, and the limit for receiving one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckpointLimits {
-    /// Rebuilt bytes of entries since the last checkpoint, at least; and at least as many as that one's size, so
-    /// that writing checkpoints never costs more than writing the log.
+    /// Bytes of entries since the last checkpoint, at least; and at least as many as that one's size, so that writing
+    /// checkpoints never costs more than writing the log. The bytes that differences save count half.
     pub payload_bytes_min: u64,
     /// Bytes of the log's segments, from which on a checkpoint is due however few entries are in them.
     pub log_bytes_max: u64,
@@ -243,8 +246,15 @@ impl Checkpoints {
     /// Returns the bytes that differences may save before a checkpoint is due. A longer log does not raise this, because
     /// they take more time to replay than to read.
     fn replay_bytes_max(&self) -> u64 {
-        let last_bytes = self.last.map_or(0, |last| last.size_bytes);
-        self.limits.payload_bytes_min.max(last_bytes)
+        let least = self
+            .limits
+            .payload_bytes_min
+            .saturating_mul(SAVED_BYTES_DIVISOR);
+        least.max(self.last_bytes())
+    }
+
+    fn last_bytes(&self) -> u64 {
+        self.last.map_or(0, |last| last.size_bytes)
     }
 
     pub(crate) fn encoded(&mut self, encoded: Encoded) {
@@ -413,11 +423,15 @@ impl Shard {
             .transfers
             .wants_checkpoint(self.checkpoint_to_send())
             && index >= self.storage.checkpoints.log_unreadable;
-        // The work of a replay, which its differences do not reduce.
+        // The work of a replay, which its differences reduce only in part.
         let saved = last_began.saved_since(&self.state.keyspace);
-        let payload = self.storage.log.entry_bytes() - last_began.entry_bytes + saved;
-        let replay_max = self.storage.checkpoints.replay_bytes_max();
-        let payload_min = replay_max.max(self.storage.log_allowance_bytes());
+        let payload =
+            self.storage.log.entry_bytes() - last_began.entry_bytes + saved / SAVED_BYTES_DIVISOR;
+        let checkpoints = &self.storage.checkpoints;
+        let replay_max = checkpoints.replay_bytes_max();
+        let payload_min = (checkpoints.limits.payload_bytes_min)
+            .max(checkpoints.last_bytes())
+            .max(self.storage.log_allowance_bytes());
         // Without a segment more than at the last one, another would free nothing.
         let log_is_long = self.storage.log.log_size_bytes() >= self.storage.log_bytes_max()
             && self.storage.log.next_segment() > last_began.next_segment;

@@ -122,7 +122,7 @@ fn corrupt_value_in_a_checkpoint() {
 #[test]
 fn limits_count_rebuilt_bytes() {
     let limits = CheckpointLimits {
-        payload_bytes_min: 100 * MIB,
+        payload_bytes_min: 50 * MIB,
         ..CheckpointLimits::default()
     };
     let mut group = Group::start_with(3, 1 << 20, limits);
