@@ -18,6 +18,9 @@ pub(in crate::keyspace) type Older = VecDeque<Record>;
 /// Least number of keys by which the list of earlier versions grows.
 const OLDER_GROWTH_MIN: usize = 4;
 
+/// Last earlier versions of a key, among which a search looks first.
+const RECENT_VERSIONS: usize = 8;
+
 /// Versions of keys that follow each other.
 #[derive(Debug, Default)]
 pub(in crate::keyspace) struct VersionList {
@@ -187,17 +190,38 @@ impl<'a> Versions<'a> {
 
     /// Returns the version written at `revision`.
     pub(in crate::keyspace) fn written_at(self, revision: Revision) -> Option<&'a Record> {
+        match self.newest.revision() == revision {
+            true => Some(self.newest),
+            false => self.get(self.place_of(revision)?),
+        }
+    }
+
+    /// Returns the place of the version written at `revision`, counted from the oldest.
+    pub(in crate::keyspace) fn place_of(self, revision: Revision) -> Option<usize> {
         if self.newest.revision() == revision {
-            return Some(self.newest);
+            return Some(self.older().map_or(0, Older::len));
         }
         let older = self.older()?;
-        // Events are read soon after their write, and each step of a search would wait for memory.
-        if let Some(last) = older.back().filter(|last| last.revision() == revision) {
-            return Some(last);
+        // Events are read and versions are packed soon after their write, and each step of a search would wait for memory.
+        if older.back()?.revision() == revision {
+            return Some(older.len() - 1);
         }
         let mut search = Search::new(older, revision);
+        if let Some(start) = older.len().checked_sub(RECENT_VERSIONS)
+            && older[start].revision() <= revision
+        {
+            (search.start, search.count) = (start, RECENT_VERSIONS);
+        }
         while search.step() {}
-        Some(search.middle()).filter(|record| record.revision() == revision)
+        (search.middle().revision() == revision).then_some(search.start)
+    }
+
+    /// Returns the version at a place, counted from the oldest.
+    pub(in crate::keyspace) fn get(self, place: usize) -> Option<&'a Record> {
+        match self.older() {
+            Some(older) if place < older.len() => Some(&older[place]),
+            older => (place == older.map_or(0, Older::len)).then_some(self.newest),
+        }
     }
 
     /// Returns the revision of the first version at or after `from`.
@@ -244,7 +268,8 @@ impl<'a> Versions<'a> {
         self,
         record: &Record,
     ) -> impl Iterator<Item = &'a Record> + use<'a> {
-        self.since(record.revision()).skip(1)
+        let next = self.place_of(record.revision()).map(|place| place + 1);
+        (next.into_iter().flat_map(|next| next..)).map_while(move |place| self.get(place))
     }
 
     /// Returns the version written first of those that are held.
@@ -260,6 +285,13 @@ pub(in crate::keyspace) struct VersionsMut<'a> {
 }
 
 impl VersionsMut<'_> {
+    /// Replaces the version at a place of [`Versions::place_of`].
+    pub(in crate::keyspace) fn replace(&mut self, place: usize, record: Record) -> Record {
+        let older = self.list.older_index(self.at);
+        let older = older.and_then(|index| self.list.older[index].get_mut(place));
+        std::mem::replace(older.unwrap_or(&mut self.list.newest[self.at]), record)
+    }
+
     /// Returns the versions, to read them.
     pub(in crate::keyspace) fn held(&self) -> Versions<'_> {
         self.list.at(self.at)

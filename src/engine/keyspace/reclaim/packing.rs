@@ -208,14 +208,11 @@ impl Packing {
     ) -> bool {
         self.note_outcome(&result);
         let held = versions.held();
-        let mut rest = held.since(result.revision);
-        let (record, next) = (rest.next(), rest.next());
-        drop(rest);
-        let is_trusted = planted.has(Defect::StaleResultAccepted);
-        let Some(record) = record.filter(|it| it.revision() == result.revision || is_trusted)
-        else {
+        let stale = planted.has(Defect::StaleResultAccepted).then_some(0);
+        let Some(place) = held.place_of(result.revision).or(stale) else {
             return false;
         };
+        let (record, next) = (held.get(place).expect("its place"), held.get(place + 1));
         let Some(packed) = result.packed else {
             self.mark_tried(record);
             return false;
@@ -236,9 +233,7 @@ impl Packing {
         self.remove(record);
         self.add(&packed);
         self.replaced_bytes += record.stored().len() as u64;
-        let mut rest = versions.since_mut(Some(result.revision));
-        let record = rest.next().expect("it was just found");
-        dropped.add(std::mem::replace(record, packed));
+        dropped.add(versions.replace(place, packed));
         true
     }
 
