@@ -38,6 +38,7 @@ compression: 2.7, order: sequential, put: 1/s}}]}}"
 POD_BYTES = 12_100
 PUTS = "{{prefixes: [{{prefix: /values/, keys: 10000, value-size: {size}, put: 1/s}}]}}"
 ORDERING_SECONDS = 15
+VALUES = ["documents", "256", "4096"]
 REPLAY_BYTES = 1.5e9
 
 
@@ -143,7 +144,14 @@ def serial_us_per_write(leader: Member, side: str) -> float:
     return float(re.findall(r"accounting for ([\d.]+)us", top)[0]) / writes
 
 
-def ordering_round(programs: Path, program: Path, side: str, workload: str, clients: str) -> float:
+def forwarded_and_put_bytes(leader: Member, followers: list[Member]) -> tuple[float, float]:
+    pages = "".join(follower.page("/metrics") for follower in followers)
+    sent = re.findall(r"(?m)^etcd_network_peer_sent_bytes_total\S* (.+)", pages)
+    return sum(map(float, sent)), leader.metric("etcd_debugging_mvcc_total_put_size_in_bytes")
+
+
+def ordering_round(programs: Path, program: Path, side: str, workload: str, clients: str) -> tuple[float, float]:
+    """Returns the serial time of a write, and the bytes that the followers send for each byte of the values."""
     flags = [f"--quota-backend-bytes={BUDGET_BYTES}", "--peer-auto-tls", *(["--enable-pprof"] if side == "etcd" else [])]
     with cluster(program, 3, flags) as members, ThreadPoolExecutor() as pool:
         begun = time.monotonic()
@@ -158,22 +166,24 @@ def ordering_round(programs: Path, program: Path, side: str, workload: str, clie
         time.sleep(lead_seconds)
         if load.done():
             sys.exit(f"the load has ended early: {load.exception()}")
+        before = forwarded_and_put_bytes(leader, followers)
         serial_us = serial_us_per_write(leader, side)
+        forwarded, put = (end - start for start, end in zip(before, forwarded_and_put_bytes(leader, followers), strict=True))
         load.result()
-        return serial_us
+        return serial_us, forwarded / put
 
 
-def measure_ordering(programs: Path, etcd: Path, pairs: int) -> None:
-    print("values,clients,pair,kontiki_us_per_write,etcd_us_per_write")
+def measure_ordering(programs: Path, etcd: Path, pairs: int, values: list[str]) -> None:
+    print("values,clients,pair,kontiki_us_per_write,etcd_us_per_write,kontiki_follower_bytes_per_byte")
     with tempfile.TemporaryDirectory() as home:
         workloads = {"documents": "kubernetes"}
-        for size in ("256", "4096"):
+        for size in VALUES[1:]:
             workloads[size] = f"{home}/{size}.yaml"
             Path(workloads[size]).write_text(PUTS.format(size=size))
-        for (name, workload), clients, pair in product(workloads.items(), ("followers", "leader", "all"), range(pairs)):
-            ours = ordering_round(programs, programs / "kontiki", "kontiki", workload, clients)
-            theirs = ordering_round(programs, etcd, "etcd", workload, clients)
-            print(f"{name},{clients},{pair},{ours:.1f},{theirs:.1f}", flush=True)
+        for name, clients, pair in product(values, ("followers", "leader", "all"), range(pairs)):
+            ours, forwarded = ordering_round(programs, programs / "kontiki", "kontiki", workloads[name], clients)
+            theirs, _ = ordering_round(programs, etcd, "etcd", workloads[name], clients)
+            print(f"{name},{clients},{pair},{ours:.1f},{theirs:.1f},{forwarded:.2f}", flush=True)
 
 
 def measure_replay(programs: Path, pairs: int) -> None:
@@ -226,12 +236,13 @@ def main() -> None:
     parser.add_argument("programs", type=Path, help="directory with kontiki and kontiki-load")
     parser.add_argument("--etcd", type=Path, default=Path("target/etcd/newest/etcd"))
     parser.add_argument("--pairs", type=int, default=5, help="pairs of rounds of `writes`, `ordering` and `replay`")
+    parser.add_argument("--values", nargs="+", choices=VALUES, default=VALUES, help="values of `ordering`")
     parser.add_argument("--scale", type=float, default=1, help="factor for the size and the budget of `state`")
     arguments = parser.parse_args()
     if arguments.part == "writes":
         measure_writes(arguments.programs, arguments.etcd, arguments.pairs)
     elif arguments.part == "ordering":
-        measure_ordering(arguments.programs, arguments.etcd, arguments.pairs)
+        measure_ordering(arguments.programs, arguments.etcd, arguments.pairs, arguments.values)
     elif arguments.part == "replay":
         measure_replay(arguments.programs, arguments.pairs)
     else:
