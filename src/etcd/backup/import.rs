@@ -12,6 +12,7 @@ use kontiki_engine::base::{Index, LeaseId};
 use kontiki_engine::keyspace::Keyspace;
 use kontiki_engine::keyspace::auth::AuthTable;
 use kontiki_engine::keyspace::leases::StoredLease;
+use kontiki_engine::keyspace::reclaim::pipeline::Pipeline;
 use kontiki_engine::keyspace::revision::{FIRST_MAIN, FLOOR_NONE, Revision};
 use kontiki_engine::keyspace::walk::live::{LiveValues, LiveVersion};
 use kontiki_engine::keyspace::walk::state::{StateBuilder, StateError, StateMark, StateVersion};
@@ -81,7 +82,7 @@ pub struct Imported {
 }
 
 /// Makes a state of the file, committed at `index`. With a `bump` the revision grows by that much, and everything before
-/// it is compacted.
+/// it is compacted. `pipeline` decides on which threads the values are packed.
 ///
 /// # Errors
 /// [`ImportError`].
@@ -89,6 +90,7 @@ pub fn import<R: ReadAt + ?Sized>(
     file: &File<'_, R>,
     index: Index,
     bump: i64,
+    pipeline: fn() -> Pipeline,
 ) -> Result<Imported, ImportError> {
     let auth = super::auth::import(file)?;
     let leases = leases(file)?;
@@ -119,7 +121,7 @@ pub fn import<R: ReadAt + ?Sized>(
         mark.floor = mark.revision;
         v2.bump(bump.cast_unsigned());
     }
-    let mut builder = Builder::new(mark, base_count)?;
+    let mut builder = Builder::new(mark, base_count, pipeline)?;
     for (id, lease) in leases {
         builder.state.push_lease(id, lease)?;
     }
@@ -222,11 +224,15 @@ struct Builder {
 
 impl Builder {
     /// `base_count` estimates the keys that are live before the floor.
-    fn new(mark: StateMark, base_count: usize) -> Result<Builder, StateError> {
+    fn new(
+        mark: StateMark,
+        base_count: usize,
+        pipeline: fn() -> Pipeline,
+    ) -> Result<Builder, StateError> {
         Ok(Builder {
             mark,
-            state: StateBuilder::new(mark)?.packing_above(OFFLINE_PLAIN_BYTES_MAX),
-            values: LiveValues::default(),
+            state: StateBuilder::new(mark)?.packing_above(OFFLINE_PLAIN_BYTES_MAX, pipeline()),
+            values: LiveValues::with_pipeline(pipeline()),
             base: Some(IndexMap::with_capacity(base_count)),
             at_floor: 0,
         })
@@ -246,6 +252,7 @@ impl Builder {
             } else {
                 base.insert(record.key.into(), self.values.keep(&record.to_version(key)));
             }
+            self.settle_base(false);
             return Ok(());
         }
         self.begin_history()?;
@@ -264,7 +271,19 @@ impl Builder {
         self.push(key, &Record::bump_marker(key.revision))
     }
 
+    /// Replaces base versions by their packed forms.
+    fn settle_base(&mut self, is_end: bool) {
+        if let Some(base) = &mut self.base {
+            self.values.settle(is_end, |key, packed| {
+                if let Some(live) = base.get_mut(key) {
+                    live.replace(packed);
+                }
+            });
+        }
+    }
+
     fn begin_history(&mut self) -> Result<(), ImportError> {
+        self.settle_base(true);
         let Some(base) = self.base.take() else {
             return Ok(());
         };

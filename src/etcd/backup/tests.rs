@@ -205,7 +205,7 @@ fn hash(
 
 fn restore(snapshot: &[u8], index: Index, bump: i64) -> Result<Keyspace, ImportError> {
     let file = File::open(snapshot, snapshot.len() as u64)?;
-    import(&file, index, bump).map(|imported| imported.keyspace)
+    import(&file, index, bump, Default::default).map(|imported| imported.keyspace)
 }
 
 /// Random writes to a few keys. Compacts at each of the given shares of the entries, at the newest revision or before.

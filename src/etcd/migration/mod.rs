@@ -15,6 +15,7 @@ pub mod wal;
 
 use kontiki_engine::base::{Index, MemberId, Term};
 use kontiki_engine::checkpoint::CheckpointId;
+use kontiki_engine::keyspace::reclaim::pipeline::Pipeline;
 use kontiki_engine::shard::FirstState;
 use prost::Message as _;
 
@@ -146,6 +147,7 @@ impl<'a, R: ReadAt + ?Sized> Database<'a, R> {
         &self,
         log: &Log,
         configuration: Option<&Configuration>,
+        pipeline: fn() -> Pipeline,
     ) -> Result<FirstState, MigrationError> {
         let member = only_member(&self.members, log, configuration)?;
         if log.member != member {
@@ -155,7 +157,7 @@ impl<'a, R: ReadAt + ?Sized> Database<'a, R> {
             });
         }
         let first = Index(self.applied).max(FirstState::POSITION.index);
-        let mut state = import(&self.file, first, 0)?;
+        let mut state = import(&self.file, first, 0, pipeline)?;
         for entry in &log.unapplied {
             replay::apply(&mut state, entry, self.has_alarm).map_err(|kind| {
                 let index = entry.index;

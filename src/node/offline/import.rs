@@ -26,7 +26,7 @@ use kontiki_host::permission;
 use kontiki_runtime::io::heap;
 use rustix::fs::FlockOperation;
 
-use super::restore::{NewMember, RestoreError};
+use super::restore::{NewMember, RestoreError, pipeline};
 use crate::config::{Config, Founding};
 
 /// etcd's data was not imported. Its files are unchanged.
@@ -117,7 +117,7 @@ pub(crate) fn import_etcd_data(config: &Config) -> Result<(), ImportError> {
     }
     // The buffers of the WAL files.
     heap::release_free_pages();
-    let state = heap::releasing_pages(|| database.convert(&log, configuration.as_ref()))
+    let state = heap::releasing_pages(|| database.convert(&log, configuration.as_ref(), pipeline))
         .map_err(invalid)?;
     let revision = state.keyspace.committed_revision();
 

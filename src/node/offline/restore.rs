@@ -14,6 +14,7 @@ use kontiki_engine::base::{ClusterId, ShardId};
 use kontiki_engine::checkpoint::CheckpointId;
 use kontiki_engine::keyspace::Keyspace;
 use kontiki_engine::keyspace::auth::AuthTable;
+use kontiki_engine::keyspace::reclaim::pipeline::Pipeline;
 pub(super) use kontiki_engine::shard::FirstState;
 use kontiki_engine::shard::Prefixes;
 use kontiki_engine::shard::event::Member;
@@ -26,6 +27,7 @@ use kontiki_etcd::backup::check::check;
 use kontiki_etcd::backup::digest::FileDigest;
 use kontiki_etcd::backup::import::{ImportError, import};
 use kontiki_etcd::backup::part::Part;
+use kontiki_runtime::io::pool::Pool;
 
 use super::lost_users;
 use super::manifest::{self, Manifest};
@@ -120,7 +122,7 @@ pub fn restore(command: &RestoreCommand) -> Result<String, RestoreError> {
     let (source, shard) = (&command.file, command.shard);
     let (mut states, prefixes) =
         read_snapshots(source, shard, command.checks_digest, |database| {
-            let imported = import(database, FIRST.index, command.bump_revision)?;
+            let imported = import(database, FIRST.index, command.bump_revision, pipeline)?;
             let state = FirstState {
                 keyspace: imported.keyspace,
                 auth: imported.auth,
@@ -163,6 +165,16 @@ pub fn restore(command: &RestoreCommand) -> Result<String, RestoreError> {
         identity.member,
         identity.cluster
     ))
+}
+
+/// Returns a pipeline that packs on all CPUs.
+pub(super) fn pipeline() -> Pipeline {
+    static WORKERS: Pool = Pool::new("workers");
+    Pipeline::new(|batch| {
+        let (sender, receiver) = crossbeam::channel::bounded(1);
+        WORKERS.spawn(move || sender.send(batch.run()).is_ok());
+        Box::new(move || receiver.recv().expect("a panic ends the process"))
+    })
 }
 
 /// Reads a new backup as [`restore`] does, but builds no keyspace.

@@ -23,7 +23,7 @@ fn import(file: &[u8]) -> Option<i64> {
     let log = reader.finish().ok()?;
     let bytes = empty_database();
     let database = Database::open(&bytes[..], bytes.len() as u64).expect("a valid database");
-    let state = database.convert(&log, None).ok()?;
+    let state = database.convert(&log, None, Default::default).ok()?;
     Some(state.keyspace.committed_revision())
 }
 

@@ -4,5 +4,6 @@ pub mod cold;
 pub mod compact;
 pub mod pack_job;
 pub(super) mod packing;
+pub mod pipeline;
 pub mod relocate;
 pub(super) mod sweep;

@@ -19,25 +19,25 @@ use crate::keyspace::value::record::{Key, Record};
 
 /// Attempt to pack a version: as a difference first, and then alone.
 #[derive(Debug)]
-pub(super) struct PackJob {
-    pub(super) key: Key,
+pub(in crate::keyspace) struct PackJob {
+    pub(in crate::keyspace) key: Key,
     /// Plain, or packed alone.
-    pub(super) record: Record,
-    pub(super) base: Option<(Record, Bases)>,
+    pub(in crate::keyspace) record: Record,
+    pub(in crate::keyspace) base: Option<(Record, Bases)>,
     /// [`Record::untried_bytes`] at the time of the choice.
-    pub(super) untried_bytes: u64,
-    pub(super) tries_alone: bool,
+    pub(in crate::keyspace) untried_bytes: u64,
+    pub(in crate::keyspace) tries_alone: bool,
 }
 
 #[derive(Debug)]
-pub(super) struct PackResult {
-    pub(super) key: Key,
-    pub(super) revision: Revision,
+pub(in crate::keyspace) struct PackResult {
+    pub(in crate::keyspace) key: Key,
+    pub(in crate::keyspace) revision: Revision,
     /// Base that was tried.
-    pub(super) base: Option<Revision>,
-    pub(super) untried_bytes: u64,
-    pub(super) tries_alone: bool,
-    pub(super) packed: Option<Record>,
+    pub(in crate::keyspace) base: Option<Revision>,
+    pub(in crate::keyspace) untried_bytes: u64,
+    pub(in crate::keyspace) tries_alone: bool,
+    pub(in crate::keyspace) packed: Option<Record>,
 }
 
 /// Jobs that leave for a worker together.
@@ -63,7 +63,7 @@ pub(in crate::keyspace) struct Offloaded {
     owner: Arc<()>,
     input_bytes_max: u64,
     load: Load,
-    unsent: VecDeque<PackBatch>,
+    pub(super) unsent: VecDeque<PackBatch>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -74,7 +74,7 @@ struct Load {
 }
 
 impl PackJob {
-    pub(super) fn run(self, steps: &mut Steps) -> PackResult {
+    pub(in crate::keyspace) fn run(self, steps: &mut Steps) -> PackResult {
         let (plain, size) = (self.record.newest_plain(), self.record.value_bytes());
         let difference = self.base.as_ref().and_then(|(base, chain)| {
             steps.take_many(self.record.expand_steps() + base.expand_steps());
@@ -108,18 +108,36 @@ impl PackBatch {
 }
 
 impl Offloaded {
-    pub(super) fn is_empty(&self) -> bool {
+    /// Returns jobs whose only limit is that of their [`Pipeline`](super::pipeline::Pipeline).
+    pub(in crate::keyspace) fn unlimited() -> Offloaded {
+        Offloaded {
+            input_bytes_max: u64::MAX,
+            ..Offloaded::default()
+        }
+    }
+
+    pub(in crate::keyspace) fn results(&mut self, batch: PackedBatch) -> Vec<PackResult> {
+        self.load.input_bytes -= batch.load.input_bytes;
+        self.load.untried_bytes -= batch.load.untried_bytes;
+        batch.results
+    }
+
+    pub(in crate::keyspace) fn is_empty(&self) -> bool {
         self.load.input_bytes == 0
     }
 
     /// Returns the size of the untried values whose results are awaited.
     #[inline]
-    pub(super) fn untried_bytes(&self) -> u64 {
+    pub(in crate::keyspace) fn untried_bytes(&self) -> u64 {
         self.load.untried_bytes
     }
 
     /// Adds a job to a batch. Returns the job if the limit leaves it to the caller.
-    pub(super) fn offer(&mut self, job: PackJob, steps: &mut Steps) -> Option<PackJob> {
+    pub(in crate::keyspace) fn offer(
+        &mut self,
+        job: PackJob,
+        steps: &mut Steps,
+    ) -> Option<PackJob> {
         let base_bytes = job.base.as_ref().map_or(0, |(base, _)| base.value_bytes());
         let input_bytes = (job.record.value_bytes() + base_bytes) as u64;
         if self.load.input_bytes + input_bytes > self.input_bytes_max {
@@ -164,9 +182,7 @@ impl Keyspace {
         if !Arc::ptr_eq(&batch.owner, &offloaded.owner) {
             return Some(batch);
         }
-        offloaded.load.input_bytes -= batch.load.input_bytes;
-        offloaded.load.untried_bytes -= batch.load.untried_bytes;
-        for mut result in batch.results {
+        for mut result in offloaded.results(batch) {
             // The allocator gives freed memory only to the thread that has allocated it.
             result.packed = result.packed.as_ref().map(Record::duplicate);
             let size_bytes = result.packed.as_ref().map_or(0, |it| it.stored().len());

@@ -295,7 +295,7 @@ impl PackAttempts {
         size_bytes > SKIPPED_VALUE_BYTES_MAX || !self.alone.of(key).skips_next()
     }
 
-    fn note_alone(&mut self, key: &[u8], size_bytes: u64, is_hit: bool) {
+    pub(in crate::keyspace) fn note_alone(&mut self, key: &[u8], size_bytes: u64, is_hit: bool) {
         if size_bytes <= SKIPPED_VALUE_BYTES_MAX {
             self.alone.of(key).note(is_hit);
         }

@@ -7,10 +7,12 @@
 use super::state::{StateBuilder, StateError, StateVersion};
 use crate::base::LeaseId;
 use crate::base::limits::OFFLINE_PLAIN_BYTES_MAX;
+use crate::keyspace::reclaim::pack_job::{Offloaded, PackJob};
 use crate::keyspace::reclaim::packing::PackAttempts;
+use crate::keyspace::reclaim::pipeline::Pipeline;
 use crate::keyspace::steps::Steps;
 use crate::keyspace::value::packed::PackedValue;
-use crate::keyspace::value::record::{Form, Record};
+use crate::keyspace::value::record::{Form, Key, Record};
 
 /// Version without its key. Its value is plain, or packed alone.
 #[derive(Clone, Debug)]
@@ -22,24 +24,59 @@ pub struct LiveValues {
     attempts: PackAttempts,
     /// Size of all values so far that could be packed.
     seen_bytes: u64,
+    /// Without a pipeline, each value is packed at once.
+    jobs: Option<(Offloaded, Pipeline)>,
 }
 
 impl LiveValues {
+    /// Returns values that workers pack. The caller must call [`LiveValues::settle`] after each version.
+    #[must_use]
+    pub fn with_pipeline(pipeline: Pipeline) -> LiveValues {
+        LiveValues {
+            jobs: Some((Offloaded::unlimited(), pipeline)),
+            ..LiveValues::default()
+        }
+    }
+
     /// Copies a version. The first values stay plain.
     pub fn keep(&mut self, version: &StateVersion<'_>) -> LiveVersion {
-        let mut record = version.to_record(Form::Plain);
-        self.seen_bytes += record.untried_bytes();
-        if record.untried_bytes() > 0 && self.seen_bytes > OFFLINE_PLAIN_BYTES_MAX {
-            let steps = &mut Steps::new(usize::MAX);
-            match self
-                .attempts
-                .pack_alone(version.key, &record.newest_plain(), steps)
-            {
-                Some(packed) => record = packed,
-                None => record.mark_tried(),
+        let (key, record) = (version.key, version.to_record(Form::Plain));
+        let (untried_bytes, steps) = (record.untried_bytes(), &mut Steps::new(usize::MAX));
+        self.seen_bytes += untried_bytes;
+        if untried_bytes == 0 || self.seen_bytes <= OFFLINE_PLAIN_BYTES_MAX {
+            return LiveVersion(record);
+        }
+        record.mark_tried();
+        if let Some((offloaded, _)) = &mut self.jobs
+            && !self.attempts.is_backing_off(key, false, untried_bytes)
+        {
+            let job = PackJob {
+                key: Key::new(key),
+                record: record.clone(),
+                base: None,
+                untried_bytes,
+                tries_alone: true,
+            };
+            offloaded.offer(job, steps);
+            return LiveVersion(record);
+        }
+        let packed = self.attempts.pack_alone(key, &record.newest_plain(), steps);
+        LiveVersion(packed.unwrap_or(record))
+    }
+
+    /// Hands out the packed versions that are due, with their keys. At the end, it waits for all.
+    pub fn settle(&mut self, is_end: bool, mut replace: impl FnMut(&[u8], LiveVersion)) {
+        while let Some((offloaded, pipeline)) = &mut self.jobs
+            && let Some(batch) = pipeline.next(offloaded, is_end)
+        {
+            for result in offloaded.results(batch) {
+                let (key, is_hit) = (result.key.bytes(), result.packed.is_some());
+                self.attempts.note_alone(key, result.untried_bytes, is_hit);
+                if let Some(packed) = result.packed {
+                    replace(key, LiveVersion(packed));
+                }
             }
         }
-        LiveVersion(record)
     }
 
     /// Copies a version of a checkpoint. Returns `None` if its value is corrupt, or needs a base.
@@ -72,6 +109,13 @@ impl LiveValues {
 }
 
 impl LiveVersion {
+    /// Takes the result of [`LiveValues::settle`] for its key, unless that is of an older version.
+    pub fn replace(&mut self, packed: LiveVersion) {
+        if self.0.revision() == packed.0.revision() {
+            *self = packed;
+        }
+    }
+
     /// Returns the version with an empty value, and the size of its value.
     #[must_use]
     pub fn without_value<'a>(&self, key: &'a [u8]) -> (StateVersion<'a>, usize) {

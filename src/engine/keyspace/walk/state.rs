@@ -26,6 +26,7 @@ use crate::keyspace::reclaim::cold::MemoryUse;
 use crate::keyspace::reclaim::compact::{Pin, Reclaim};
 use crate::keyspace::reclaim::pack_job::Offloaded;
 use crate::keyspace::reclaim::packing::may_refer_to;
+use crate::keyspace::reclaim::pipeline::Pipeline;
 use crate::keyspace::revision::{FIRST_MAIN, FLOOR_NONE, Revision};
 use crate::keyspace::steps::Steps;
 use crate::keyspace::value::packed::{Bases, HeldVersion, PackedValue};
@@ -446,8 +447,8 @@ pub struct StateBuilder {
     open_chains: u64,
     /// Whether an update has a large plain value. Then its key may have history to pack.
     has_plain_updates: bool,
-    /// Whether each push packs what it makes ripe.
-    packs_at_once: bool,
+    /// With a pipeline, each push packs what it makes ripe.
+    pipeline: Option<Pipeline>,
 }
 
 impl StateBuilder {
@@ -471,7 +472,7 @@ impl StateBuilder {
             base_key: None,
             open_chains: 0,
             has_plain_updates: false,
-            packs_at_once: false,
+            pipeline: None,
             last: Revision {
                 main: first_change(floor) - 1,
                 sub: 0,
@@ -482,9 +483,10 @@ impl StateBuilder {
     /// Makes each push pack the history, and all other values but the newest `plain_bytes_max`. The result depends only on
     /// the versions. Not sliced.
     #[must_use]
-    pub fn packing_above(mut self, plain_bytes_max: u64) -> StateBuilder {
+    pub fn packing_above(mut self, plain_bytes_max: u64, pipeline: Pipeline) -> StateBuilder {
         self.keyspace.limit_plain(plain_bytes_max);
-        self.packs_at_once = true;
+        self.keyspace.packing.offloaded = Offloaded::unlimited();
+        self.pipeline = Some(pipeline);
         self
     }
 
@@ -602,8 +604,10 @@ impl StateBuilder {
             && version.version > 1
             && version.value.len() >= DIFFERENCE_VALUE_BYTES_MIN;
         let keyspace = &mut self.keyspace;
-        let is_update =
-            self.packs_at_once && !in_base && version.version > 1 && record.untried_bytes() > 0;
+        let is_update = self.pipeline.is_some()
+            && !in_base
+            && version.version > 1
+            && record.untried_bytes() > 0;
         let previous = is_update.then(|| keyspace.keys.find(version.key)).flatten();
         let previous = previous.map(|held| (held.newest().revision(), held.newest().value_bytes()));
         let pushed = keyspace.push_record(version.key, record);
@@ -625,15 +629,30 @@ impl StateBuilder {
             keyspace.history.push(found, pushed.key, pushed.kind);
             self.last = found;
         }
-        while self.packs_at_once && self.pack(&mut Steps::new(SLICE_STEPS_MAX)) {}
+        self.run_pipeline(false);
         Ok(())
+    }
+
+    /// Begins the jobs of all that is ripe, and takes the results that are due.
+    fn run_pipeline(&mut self, is_end: bool) {
+        while let Some(pipeline) = &mut self.pipeline {
+            let (keyspace, steps) = (&mut self.keyspace, &mut Steps::new(SLICE_STEPS_MAX));
+            if let Some(batch) = pipeline.next(&mut keyspace.packing.offloaded, is_end) {
+                keyspace.accept_packed(batch, steps);
+            } else if keyspace.has_packing() {
+                keyspace.pack(steps);
+            } else {
+                break;
+            }
+        }
     }
 
     /// The keyspace, committed at its mark.
     ///
     /// # Errors
     /// [`StateError::Short`] when versions are missing.
-    pub fn finish(self) -> Result<Keyspace, StateError> {
+    pub fn finish(mut self) -> Result<Keyspace, StateError> {
+        self.run_pipeline(true);
         let StateMark {
             index,
             revision,

@@ -1,7 +1,10 @@
 //! Cold values: which are packed when memory gets short, in a member, in a load and in a restore.
 
+use std::collections::BTreeMap;
+
 use kontiki_engine::base::limits::OFFLINE_PLAIN_BYTES_MAX;
 use kontiki_engine::checkpoint::Reader;
+use kontiki_engine::keyspace::reclaim::pipeline::Pipeline;
 use kontiki_engine::keyspace::revision::Revision;
 use kontiki_engine::keyspace::steps::Steps;
 use kontiki_engine::keyspace::walk::live::LiveValues;
@@ -183,7 +186,7 @@ fn restore_packs_as_it_reads() {
     commit(rig);
     let walk = StateWalk::new(&mut rig.keyspace);
     let builder = StateBuilder::new(walk.mark()).expect("a mark");
-    let mut builder = builder.packing_above(3 * SIZE as u64);
+    let mut builder = builder.packing_above(3 * SIZE as u64, Pipeline::default());
     show_all(walk, &rig.keyspace, |version, _| {
         builder.push(&version).expect("in order");
     });
@@ -194,6 +197,38 @@ fn restore_packs_as_it_reads() {
         rig,
         &mut fastrand::Rng::with_seed(1),
     );
+}
+
+/// Goal: a late result replaces a collected value, but not the newer version of its key.
+#[test]
+fn collected_values_take_late_results() {
+    let (mut values, mut live) = (
+        LiveValues::with_pipeline(Pipeline::default()),
+        BTreeMap::new(),
+    );
+    let mut packed_count = 0;
+    for main in 2..=60 {
+        let (key, value) = ([main as u8 % 10], document(1 << 20, main as usize));
+        let version = StateVersion {
+            create: 2,
+            version: 1,
+            value: &value,
+            ..StateVersion::tombstone(&key, Revision { main, sub: 0 })
+        };
+        live.insert(key[0], (main, values.keep(&version)));
+        values.settle(main == 60, |key, packed| {
+            packed_count += 1;
+            live.get_mut(&key[0]).expect("a key").1.replace(packed);
+        });
+        for (main, live) in live.values() {
+            assert_eq!(live.without_value(&[]).0.revision.main, *main);
+        }
+    }
+    assert_eq!(packed_count, 59 - 15);
+    for (main, live) in live.values() {
+        assert!(values.show(&[], live, |shown| shown.value
+            == document(1 << 20, *main as usize)));
+    }
 }
 
 /// Goal: the values that a restore collects read back, and only the first of them take their plain size.
