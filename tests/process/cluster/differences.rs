@@ -1,10 +1,16 @@
 //! Updates that are logged as differences: their memory, and logs in which a difference has lost its base.
 
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
 
-use kontiki_harness::client::block_on;
-use kontiki_harness::messages::{COMPACT, CompactionRequest, CompactionResponse, StatusResponse};
+use futures_util::future::join_all;
+use kontiki_harness::client::{Client, block_on};
+use kontiki_harness::messages::{
+    COMPACT, CompactionRequest, CompactionResponse, Compare, PutRequest, RANGE, RangeRequest,
+    RangeResponse, RequestOp, StatusResponse, TXN, TxnRequest, TxnResponse, compare, request_op,
+};
 use kontiki_harness::server::Starting;
 
 use super::group::{Group, TIME_MAX, eventually, get, put};
@@ -55,6 +61,83 @@ fn flood() {
         assert!(value(&group, member, "k") == Some(format!("{PUTS}{text}")));
         let peak_mib = memory(&group, member, "VmHWM") / MIB;
         assert!(peak_mib < 150, "member {member}: {peak_mib} MiB");
+    }
+}
+
+/// Reads `k`, and writes the next version under a guard, as Kubernetes does. Returns the revision and the value if that held.
+async fn update(client: &Client, writer: usize) -> Option<(i64, String)> {
+    let (_, guard) = get(client, "k").await.ok()??;
+    let value = document(4_000, 100 * guard as usize + writer);
+    let put = PutRequest {
+        key: "k".into(),
+        value: value.clone().into(),
+        ..PutRequest::default()
+    };
+    let request = TxnRequest {
+        compare: vec![Compare {
+            key: "k".into(),
+            target: compare::CompareTarget::Mod.into(),
+            target_union: Some(compare::TargetUnion::ModRevision(guard)),
+            ..Compare::default()
+        }],
+        success: vec![RequestOp {
+            request: Some(request_op::Request::RequestPut(put)),
+        }],
+        failure: Vec::new(),
+    };
+    let response: TxnResponse = client.call(TXN, &request).await.ok()?;
+    let revision = response.header?.revision;
+    response.succeeded.then_some((revision, value))
+}
+
+/// Goal: 64 guarded writers of one key, at all members, lose no version to their conflicts or to kills of the leader. Each
+/// version reads back at each member, and the followers have sent only a small part of the values.
+#[test]
+fn guarded_writers_of_one_key() {
+    let flags = ["--election-timeout=500", "--heartbeat-interval=50"];
+    let mut group = Group::start("guarded", &flags);
+    let written = RefCell::new(BTreeMap::new());
+    block_on(async { put(&group.client(0).await, "k", &document(4_000, 0)).await }).expect("a put");
+    for round in 1..=3 {
+        eventually(|| (0..3).all(|member| group.metric(member, "kontiki_feature_level") >= 14.0));
+        let (leader, call_count) = (block_on(group.leader()).0, Cell::new(0));
+        let follower = (leader + 1) % 3;
+        let sent_bytes = || {
+            let page = group.page(follower, "/metrics");
+            let lines = page
+                .lines()
+                .filter(|it| it.starts_with("etcd_network_peer_sent_bytes_total"));
+            lines
+                .filter_map(|it| it.rsplit(' ').next()?.parse::<f64>().ok())
+                .sum::<f64>()
+        };
+        let before = sent_bytes();
+        block_on(join_all((0..64).map(async |writer| {
+            let client = group.client(writer % 3).await;
+            while written.borrow().len() < 30 * round {
+                let version = update(&client, writer).await;
+                written.borrow_mut().extend(version);
+                call_count.update(|count| count + usize::from(writer % 3 == follower));
+            }
+        })));
+        assert!(sent_bytes() - before < call_count.get() as f64 * 4_000.0 / 2.0);
+        group.kill(leader);
+        group.start_missing();
+    }
+    let written = written.into_inner();
+    for member in 0..3 {
+        block_on(async {
+            let client = group.client(member).await;
+            for (&revision, value) in &written {
+                let request = RangeRequest {
+                    key: "k".into(),
+                    revision,
+                    ..RangeRequest::default()
+                };
+                let found: RangeResponse = client.call(RANGE, &request).await.expect("a get");
+                assert!(found.kvs[0].value == *value, "revision {revision}");
+            }
+        });
     }
 }
 
