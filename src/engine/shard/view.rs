@@ -95,7 +95,7 @@ impl Shard {
             || self.can_follow_root() && self.may_evaluate();
         has_writes && !self.holds_applies()
             || self.requests.bulk.is_due()
-            || self.can_forward()
+            || !self.requests.writes.is_empty() && self.can_forward()
             || self.can_renew()
             || self.can_read()
             || self.can_identify()

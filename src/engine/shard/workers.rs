@@ -61,6 +61,7 @@ impl Shard {
     }
 
     /// Takes the result of a job. That of a replaced keyspace or of a failed checkpoint is dropped.
+    #[cold]
     pub(super) fn job_done(&mut self, result: WorkerResult, steps: &mut Steps) {
         match result {
             WorkerResult::Packed(batch) => {

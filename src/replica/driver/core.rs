@@ -338,7 +338,9 @@ impl Turns {
             gathered.done.push_back(done);
             ready = true;
         }
-        while let Poll::Ready(Some(result)) = self.workers.poll_result(cx) {
+        while self.workers.has_jobs()
+            && let Poll::Ready(Some(result)) = self.workers.poll_result(cx)
+        {
             gathered.results.push_back(result);
             ready = true;
         }
@@ -388,8 +390,8 @@ impl Turns {
         if !self.gathered.checkpoint.is_empty() {
             self.hand_in_checkpoints(now, steps);
         }
-        while let Some(result) = self.gathered.results.pop_front() {
-            self.hand_in(Event::JobDone(result), now, steps);
+        if !self.gathered.results.is_empty() {
+            self.hand_in_results(now, steps);
         }
         if std::mem::take(&mut self.gathered.deadline) || tick {
             self.hand_in_periodic(tick, now, steps);
@@ -509,6 +511,14 @@ impl Turns {
                 CheckpointResponse::Read { read, bytes } => Event::CheckpointRead { read, bytes },
             };
             self.hand_in(event, now, steps);
+        }
+    }
+
+    /// Hands in the results of workers.
+    #[cold]
+    fn hand_in_results(&mut self, now: Instant, steps: &mut Steps) {
+        while let Some(result) = self.gathered.results.pop_front() {
+            self.hand_in(Event::JobDone(result), now, steps);
         }
     }
 

@@ -54,8 +54,12 @@ impl Workers {
         self.running.push_back(pool.spawn(move || job.run()));
     }
 
-    /// Returns the result of the oldest job. `None` if no job is in flight.
     #[inline]
+    pub(super) fn has_jobs(&self) -> bool {
+        !self.running.is_empty()
+    }
+
+    /// Returns the result of the oldest job. `None` if no job is in flight.
     pub(super) fn poll_result(&mut self, cx: &mut Context<'_>) -> Poll<Option<WorkerResult>> {
         let Some(oldest) = self.running.front_mut() else {
             return Poll::Ready(None);

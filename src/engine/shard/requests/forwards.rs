@@ -437,7 +437,6 @@ impl Shard {
     }
 
     /// Returns whether the leader has room for the first write of the queue.
-    #[inline]
     pub(in crate::shard) fn can_forward(&self) -> bool {
         self.requests.writes.first().is_some_and(|first| {
             let leader = self.raft.leader().filter(|id| *id != self.raft.id());
