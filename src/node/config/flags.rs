@@ -432,7 +432,7 @@ pub const FLAGS: &[Flag] = &[
     works("console", Bool, "true", Kontiki, "Serve the read-only console at /ui on the ports of the JSON gateway."),
     works("wal-write", Text, "auto", Kontiki, "How the log is written: mapped (memory map and fdatasync), written (synchronous writes), direct (O_DIRECT and fdatasync), or auto (mapped where that pays, as on ext4 and XFS; otherwise written)."),
     works("max-write-keys", Uint, "100000", Kontiki, "Maximum number of keys that one write reads, compares or returns, and of keys of one lease; 0: no limit. Other writes wait while these keys are processed. The leader's value applies."),
-    works("checkpoint-payload-bytes", Uint, "268435456", Kontiki, "Total size of log entries that triggers a checkpoint; raised to the size of the last checkpoint if that is larger. The bytes that differences save count half."),
+    works("checkpoint-payload-bytes", Uint, "268435456", Kontiki, "Total size of log entries that triggers a checkpoint; raised to the size of the last checkpoint if that is larger. The bytes that differences save count half towards this flag."),
     works("checkpoint-log-bytes", Uint, "2147483648", Kontiki, "Total size of log files that triggers a checkpoint, regardless of the size of their entries. If this flag and --checkpoint-payload-bytes have their default values, both rise to twice the size of the last checkpoint, as far as the disk has room."),
     works("memory-budget-bytes", Uint, "0", Kontiki, "Memory use above which writes fail with NOSPACE; 0: computed from the limit of the machine or container."),
 

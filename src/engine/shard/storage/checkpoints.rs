@@ -34,7 +34,7 @@ use crate::shard::storage::Storage;
 use crate::shard::workers::WorkerJob;
 use crate::wal::{CommitSequence, SegmentSequence};
 
-/// Bytes that differences save for each byte that counts as payload. Workers take half of their replay.
+/// Bytes that differences save for each byte that counts as payload. Workers take a part of their replay.
 const SAVED_BYTES_DIVISOR: u64 = 2;
 
 /// Limits that make a checkpoint due, and the limit for receiving one.
