@@ -45,7 +45,7 @@ pub(super) fn take_pack_jobs(keyspace: &mut Keyspace, jobs: &mut Vec<WorkerJob>)
 }
 
 impl Shard {
-    /// Sets whether jobs go to workers. Takes effect with the next tick.
+    /// Sets whether jobs go to workers. Packing follows from the next tick on.
     pub fn set_offloading(&mut self, offloads: bool) {
         self.offloads = offloads;
     }

@@ -30,7 +30,8 @@ pub struct Unreadable;
 
 /// Path of the writes of the v2 API, which has no gRPC methods. No member forwards a call of this method.
 const V2: Method = Method::Range;
-/// Path of a transaction whose first branch has a difference. That put has a value and `ignore_value`, which no client's has.
+/// Path of a transaction whose first branch has a difference. That put has both a value and `ignore_value`.
+/// Clients may not send both.
 const TXN_WITH_DIFFERENCE: Method = Method::Watch;
 
 /// Encodes a write for the leader.

@@ -82,7 +82,7 @@ pub struct Imported {
 }
 
 /// Makes a state of the file, committed at `index`. With a `bump` the revision grows by that much, and everything before
-/// it is compacted. `pipeline` decides on which threads the values are packed.
+/// it is compacted. `pipeline` runs the packing jobs.
 ///
 /// # Errors
 /// [`ImportError`].

@@ -8,8 +8,9 @@ use kontiki_engine::shard::workers::WorkerJob;
 use crate::checker::Verdict;
 use crate::cluster::{Cluster, Next, Phase};
 
-/// Longest delay of a usual job, and of one whose worker is starved by a fault.
+/// Longest delay of a usual job.
 const JOB_TIME_MAX: Duration = Duration::from_millis(5);
+/// Longest delay of a job on a starved worker.
 const STARVED_TIME_MAX: Duration = Duration::from_secs(3);
 
 impl Cluster {

@@ -108,7 +108,7 @@ impl PackBatch {
 }
 
 impl Offloaded {
-    /// Returns jobs whose only limit is that of their [`Pipeline`](super::pipeline::Pipeline).
+    /// Returns an empty set of jobs with no byte limit. The [`Pipeline`](super::pipeline::Pipeline) limits them.
     pub(in crate::keyspace) fn unlimited() -> Offloaded {
         Offloaded {
             input_bytes_max: u64::MAX,
@@ -126,7 +126,7 @@ impl Offloaded {
         self.load.input_bytes == 0
     }
 
-    /// Returns the size of the untried values whose results are awaited.
+    /// Returns the size of the untried values that workers still hold.
     #[inline]
     pub(in crate::keyspace) fn untried_bytes(&self) -> u64 {
         self.load.untried_bytes

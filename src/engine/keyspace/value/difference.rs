@@ -330,7 +330,7 @@ pub(in crate::keyspace) struct Attempts {
 }
 
 impl Attempts {
-    /// Returns whether a further miss may have to be known at once, because it begins another run of skips.
+    /// Returns whether enough attempts in a row have missed that further ones are skipped.
     pub(in crate::keyspace) fn is_backing_off(&self) -> bool {
         self.skips_after_miss() > 0
     }
