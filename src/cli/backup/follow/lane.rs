@@ -38,6 +38,8 @@ struct Queue {
     current_ms: i64,
     /// Last revision whose users the stream has sent, and their version.
     users_sent: (i64, u64),
+    /// Last revision that was queued when the writer last had the users checked.
+    checked_revision: i64,
     /// Whether the reader has ended.
     is_closed: bool,
 }
@@ -183,7 +185,7 @@ impl Lane {
         };
         // After the clock was set back, the position of a quiet shard stands still.
         if end != start || wall_ms() < end.current_ms {
-            timeline.users.await_check();
+            self.await_check(timeline, end.revision);
         }
         timeline.users.store_sent(process, timeline.id)?;
         let checked_ms = timeline.users.checked_ms();
@@ -193,6 +195,16 @@ impl Lane {
             process.retry("cannot store changes", || process.is_stopping(), write)?;
         }
         Some(end)
+    }
+
+    /// Has the users checked after `revision` was received. One check serves all segments of a backlog but the last.
+    fn await_check(&self, timeline: &Timeline, revision: i64) {
+        let mut queue = lock(&self.queue);
+        if revision >= queue.checked_revision {
+            queue.checked_revision = queue.revisions.back().map_or(0, |last| last.number);
+            drop(queue);
+            timeline.users.await_check();
+        }
     }
 
     fn push(&self, timeline: &Timeline, revision: Option<Revision>, stream: &ChangeStream) {
