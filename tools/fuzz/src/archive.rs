@@ -13,15 +13,18 @@ use kontiki_etcd::api::pb::mvccpb::KeyValue;
 
 use self::changes::Revision;
 use self::name::Name;
-use self::segment::{Segment, seal, unseal};
+use self::segment::{Form, Segment, seal, unseal};
 
 pub(crate) fn check(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     assert!(Name::parse(&text).is_none_or(|name| name.to_string() == text));
     drop(unseal("name", data.to_vec()));
-    let body = unseal("name", seal("name", data.to_vec())).expect("a valid trailer");
-    if let Some(segment) = Segment::decode(body, 2..=2) {
-        let again = unseal("name", segment.seal("name")).expect("a valid trailer");
+    for form in [Form::Plain, Form::Zstd] {
+        let sealed = seal("name", form, data.to_vec());
+        assert_eq!(unseal("name", sealed), Some((form, data.to_vec())));
+    }
+    if let Some(segment) = Segment::decode(data.to_vec(), 2..=2) {
+        let again = prost::Message::encode_to_vec(&segment);
         assert_eq!(Segment::decode(again, 2..=2), Some(segment));
     }
 }

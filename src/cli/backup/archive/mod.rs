@@ -11,6 +11,7 @@
 mod bucket;
 mod catalog;
 mod check;
+mod compression;
 mod index;
 pub(crate) mod listing;
 mod name;
@@ -40,6 +41,7 @@ use kontiki_datadir::checkpoint::PacedFile;
 use kontiki_datadir::paced_writer::PacedWriter;
 use kontiki_etcd::backup::bbolt;
 use kontiki_etcd::backup::import::ImportError;
+use prost::Message as _;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -50,7 +52,7 @@ pub(crate) use self::index::{Index, UserChange, Users};
 pub(crate) use self::name::{Name, Span, TreeStep};
 pub(crate) use self::restore::PointFlags;
 pub(crate) use self::retention::Removal;
-use self::segment::Segment;
+use self::segment::{Form, Segment};
 pub(crate) use self::store::RENEWAL_INTERVAL;
 use self::store::Store;
 pub(crate) use self::trees::{TREE_BYTES_MAX, Tree, TreeMark};
@@ -177,7 +179,7 @@ impl Archive {
             users_checked_ms,
             users_version,
         };
-        Some((name, segment.seal(&name.to_string())))
+        Some((name, compression::seal(name, &segment.encode_to_vec())))
     }
 
     /// Stores an object, such as the result of [`Archive::encode_segment`], and reads it back.
@@ -206,16 +208,13 @@ impl Archive {
         if bytes.is_empty() {
             return Ok(false);
         }
-        self.write(name, bytes).map(|()| true)
+        self.write_sealed(name, &compression::seal(name, &bytes))?;
+        Ok(true)
     }
 
     pub(crate) fn write_json(&self, name: Name, value: &impl Serialize) -> Result<()> {
         let text = serde_json::to_vec(value).expect("numbers and texts always encode");
-        self.write(name, text)
-    }
-
-    fn write(&self, name: Name, body: Vec<u8>) -> Result<()> {
-        self.write_sealed(name, &segment::seal(&name.to_string(), body))
+        self.write_sealed(name, &segment::seal(&name.to_string(), Form::Plain, text))
     }
 
     /// Reads and decodes an object as a restore does.
@@ -238,9 +237,9 @@ impl Archive {
 
     /// Returns the checked content of an object.
     fn read(&self, name: Name) -> Result<Vec<u8>> {
-        let text = name.to_string();
-        let sealed = self.store.get(&text)?.ok_or(ArchiveError::Missing(name))?;
-        segment::unseal(&text, sealed).ok_or(ArchiveError::Damaged(name))
+        let sealed = self.store.get(&name.to_string())?;
+        let sealed = sealed.ok_or(ArchiveError::Missing(name))?;
+        compression::unseal(name, sealed).ok_or(ArchiveError::Damaged(name))
     }
 
     fn read_json<T: DeserializeOwned>(&self, name: Name) -> Result<T> {

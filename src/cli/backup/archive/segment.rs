@@ -1,7 +1,7 @@
 //! The bytes of objects. Each is its body and a trailer. The checksum covers the name too, so a renamed object is damaged.
 //!
 //! ```text
-//! | body | "\nkontiki-1 " | CRC-32C of name and body, 8 hex digits | "\n" |
+//! | body | "\nkontiki-" | form, 1 digit | " " | CRC-32C of name and body, 8 hex digits | "\n" |
 //! ```
 
 use std::ops::RangeInclusive;
@@ -11,6 +11,13 @@ use kontiki_engine::base::checksum::Crc32c;
 use prost::Message;
 
 use crate::changes::Revision;
+
+/// Relation of an object's body to its content.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Form {
+    Plain = 1,
+    Zstd = 2,
+}
 
 /// Consecutive revisions of one shard.
 #[derive(Clone, PartialEq, Message)]
@@ -29,10 +36,6 @@ pub(crate) struct Segment {
 }
 
 impl Segment {
-    pub(crate) fn seal(&self, name: &str) -> Vec<u8> {
-        seal(name, self.encode_to_vec())
-    }
-
     /// Decodes a body. Returns `None` unless it has exactly the revisions `numbers`, each with changes of its own.
     pub(crate) fn decode(body: Vec<u8>, numbers: RangeInclusive<i64>) -> Option<Segment> {
         let segment = <Segment as Message>::decode(Bytes::from(body)).ok()?;
@@ -45,22 +48,29 @@ impl Segment {
     }
 }
 
-pub(crate) fn seal(name: &str, mut body: Vec<u8>) -> Vec<u8> {
-    let trailer = trailer(name, &body);
+pub(crate) fn seal(name: &str, form: Form, mut body: Vec<u8>) -> Vec<u8> {
+    let trailer = trailer(form, checksum(name, &body));
     body.extend_from_slice(trailer.as_bytes());
     body
 }
 
 /// Returns the body of an object, or `None` if its trailer does not match.
-pub(crate) fn unseal(name: &str, mut sealed: Vec<u8>) -> Option<Vec<u8>> {
-    let body_bytes = sealed.len().checked_sub(trailer("", &[]).len())?;
+pub(crate) fn unseal(name: &str, mut sealed: Vec<u8>) -> Option<(Form, Vec<u8>)> {
+    let body_bytes = sealed.len().checked_sub(trailer(Form::Plain, 0).len())?;
     let found = sealed.split_off(body_bytes);
-    (found == trailer(name, &sealed).as_bytes()).then_some(sealed)
+    let sum = checksum(name, &sealed);
+    let mut forms = [Form::Plain, Form::Zstd].into_iter();
+    let form = forms.find(|form| found == trailer(*form, sum).as_bytes())?;
+    Some((form, sealed))
 }
 
-fn trailer(name: &str, body: &[u8]) -> String {
+fn trailer(form: Form, checksum: u32) -> String {
+    format!("\nkontiki-{} {checksum:08x}\n", form as u8)
+}
+
+fn checksum(name: &str, body: &[u8]) -> u32 {
     let mut sum = Crc32c::new();
     sum.update(name.as_bytes());
     sum.update(body);
-    format!("\nkontiki-1 {:08x}\n", sum.finish())
+    sum.finish()
 }

@@ -33,10 +33,10 @@ fn segments_are_checked() {
         revisions: vec![put(2, "v")],
         ..Segment::default()
     };
-    let sealed = segment.seal("name");
+    let sealed = segment::seal("name", Form::Plain, segment.encode_to_vec());
     let body = b"\x0d\x07\0\0\0\x12\x13\x08\x02\x18\xc8\x01\x22\x0c\x0a\x01k\x10\x02\x18\x02\x20\x01\x2a\x01v";
     assert_eq!(sealed, [&body[..], b"\nkontiki-1 79afcd17\n"].concat());
-    let read = |name, bytes, numbers| Segment::decode(segment::unseal(name, bytes)?, numbers);
+    let read = |name, bytes, numbers| Segment::decode(segment::unseal(name, bytes)?.1, numbers);
     assert_eq!(read("name", sealed.clone(), 2..=2), Some(segment));
     assert_eq!(read("name", sealed.clone(), 2..=3), None);
     assert_eq!(read("other", sealed.clone(), 2..=2), None);
@@ -45,6 +45,84 @@ fn segments_are_checked() {
         flipped[bit / 8] ^= 1 << (bit % 8);
         assert_eq!(read("name", flipped, 2..=2), None);
         assert_eq!(read("name", sealed[..bit / 8].to_vec(), 2..=2), None);
+    }
+}
+
+const PART: &str = "1-snapshot-2-shard-0-00003.part";
+const SEGMENT: &str = "1-shard-0-000000000002-000000000009-77.changes";
+
+/// Returns the content of an object that has this body under a valid trailer.
+fn expand(name: &str, frame: &[u8]) -> Option<Vec<u8>> {
+    let sealed = segment::seal(name, Form::Zstd, frame.to_vec());
+    compression::unseal(Name::parse(name).expect(name), sealed)
+}
+
+/// Goal: parts and segments shrink, and have a trailer that 0.5.0 rejects. All other objects keep the one that it reads.
+#[test]
+fn only_parts_and_segments_are_compressed() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let archive = Archive {
+        store: Store::Directory(directory.path().to_owned()),
+        updating: Mutex::default(),
+    };
+    let mut file = tempfile::tempfile().expect("a file");
+    file.write_all(&[7; 100_000]).expect("written");
+    let part = Name::parse(PART).expect(PART);
+    assert!(archive.write_part(part, &file, 0).expect("written"));
+    let revisions = Vec::from_iter((2..1_000).map(|number| put(number, PART)));
+    let encoded = Archive::encode_segment(1, &Position::default(), revisions, 0, 0);
+    let (segment, sealed) = encoded.expect("revisions");
+    archive.write_sealed(segment, &sealed).expect("written");
+    let index = Index::default();
+    archive.write_json(Name::Index, &index).expect("written");
+    for (name, form) in [(part, 2), (segment, 2), (Name::Index, 1)] {
+        let stored = std::fs::read(directory.path().join(name.to_string())).expect("read");
+        let trailer = format!("\nkontiki-{form} ");
+        assert!(stored[stored.len() - 20..].starts_with(trailer.as_bytes()));
+        let content = archive.read(name).expect("intact");
+        assert_eq!(stored.len() < content.len() / 3, form == 2, "{name}");
+    }
+}
+
+/// Goal: a frame yields no more than it announces, and than its kind of object may have.
+#[test]
+fn expansion_is_bounded() {
+    let frame = |size: u64| zstd::bulk::compress(&vec![0; size as usize], 1).expect("a frame");
+    let size = |name, frame: &[u8]| expand(name, frame).map(|content| content.len() as u64);
+    assert_eq!(size(PART, &frame(PART_BYTES)), Some(PART_BYTES));
+    assert_eq!(size(PART, &frame(PART_BYTES + 1)), None);
+    assert_eq!(size(SEGMENT, &frame(PART_BYTES + 1)), Some(PART_BYTES + 1));
+    assert_eq!(size(SEGMENT, &[frame(9), frame(9)].concat()), None);
+    let without_size = b"\x28\xb5\x2f\xfd\0\0\x4b\0\0x";
+    assert_eq!(size(SEGMENT, without_size), None);
+    // Announces a size in eight bytes, and has one block that repeats a byte nine times.
+    let announcing = |size: u64| {
+        [
+            &b"\x28\xb5\x2f\xfd\xe0"[..],
+            &size.to_le_bytes(),
+            b"\x4b\0\0x",
+        ]
+        .concat()
+    };
+    assert_eq!(expand(SEGMENT, &announcing(9)), Some(vec![b'x'; 9]));
+    for announced in [8, 10, 1 << 40, u64::MAX - 2] {
+        assert_eq!(size(SEGMENT, &announcing(announced)), None, "{announced}");
+    }
+}
+
+/// Goal: a frame that was changed before it got its trailer never yields other content.
+#[test]
+fn changed_frames_are_detected() {
+    let content = (0..99).map(|number| format!("{PART}{}", number * number));
+    let content = String::from_iter(content).into_bytes();
+    let sealed = compression::seal(Name::parse(PART).expect(PART), &content);
+    let (_, frame) = segment::unseal(PART, sealed).expect("intact");
+    assert_eq!(expand(PART, &frame).as_ref(), Some(&content));
+    for bit in 0..frame.len() * 8 {
+        let mut flipped = frame.clone();
+        flipped[bit / 8] ^= 1 << (bit % 8);
+        assert!(expand(PART, &flipped).is_none_or(|found| found == content));
+        assert_eq!(expand(PART, &frame[..bit / 8]), None);
     }
 }
 

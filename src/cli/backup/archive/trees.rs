@@ -7,6 +7,7 @@ use kontiki_engine::keyspace::v2::Item;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
+use super::segment::Form;
 use super::store::OBJECT_BYTES_MAX;
 use super::{Archive, ArchiveError, Catalog, Name, Result, TreeStep, segment};
 
@@ -29,7 +30,7 @@ pub(crate) struct TreeMark {
 
 impl Tree {
     pub(crate) fn seal(self, name: Name) -> Vec<u8> {
-        segment::seal(&name.to_string(), self.encode_to_vec())
+        segment::seal(&name.to_string(), Form::Plain, self.encode_to_vec())
     }
 }
 
