@@ -111,11 +111,11 @@ impl Observer {
         };
         self.is_disconnected = false;
         let last = self.last.replace((leader, term));
-        // A follower has found its leader again. A leader's resumption is listed, because its step-down was an outage.
-        if last == self.last && leader != raft.id() {
+        // The leader has resumed its term, or a follower has found it again.
+        if last == self.last {
             return;
         }
-        let is_transfer = self.transfer_term == Some(term) && last != self.last;
+        let is_transfer = self.transfer_term == Some(term);
         let cause = if is_transfer { Cause::Transfer } else { cause };
         // A leader that returns after its step-down has only waited for its followers.
         if cause == Cause::Timeout || cause == Cause::StepDown && leader != raft.id() {
