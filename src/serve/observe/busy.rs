@@ -17,7 +17,7 @@ use kontiki_engine::keyspace::read::usage::USAGE_KEY_BYTES_MAX;
 use kontiki_engine::keyspace::request::KeyValue;
 use kontiki_engine::shard::event::{Request, Response};
 use kontiki_etcd::api::pb::kontiki::{Busy, UsageResponse};
-use kontiki_etcd::api::usage::{UsageQuery, busiest};
+use kontiki_etcd::api::usage::{ROWS_MAX, UsageQuery, busiest};
 
 use super::observer::{Action, Observed, Source, operations};
 
@@ -29,8 +29,8 @@ const SAMPLES_MAX: usize = 2_048;
 const PERIOD_SECONDS: u64 = 60;
 /// Divisor for the part of all samples from which a connection has its own row. Those below it add up by host.
 const OWN_ROW_DIVISOR: usize = 10;
-/// Samples that such a connection has at least, so that a single request gets no row.
-const OWN_ROW_SAMPLES_MIN: usize = 4;
+/// Samples of a row. With fewer, a single request would look busy.
+const ROW_SAMPLES_MIN: usize = 4;
 
 const UNPOISONED: &str = "a panic ends the process";
 
@@ -193,14 +193,19 @@ impl Samples {
         for sample in &samples {
             *by_connection.entry(sample.source.address).or_default() += 1;
         }
-        let own_row_samples = (samples.len() / OWN_ROW_DIVISOR).max(OWN_ROW_SAMPLES_MIN);
+        let own_row_samples = (samples.len() / OWN_ROW_DIVISOR).max(ROW_SAMPLES_MIN);
+        // A caller that wants all rows may add them up, as `kontiki-load capture` does.
+        let wants_all = query.rows_max == ROWS_MAX as usize;
         let list = |name: &dyn Fn(&Sample) -> Bytes| {
             let rows = samples.iter().map(|sample| Busy {
                 name: name(sample),
                 ..sample.counts.clone()
             });
-            let named = rows.filter(|row| !row.name.is_empty());
-            busiest(named, query.order, query.rows_max)
+            let mut rows = Vec::from_iter(rows.filter(|row| !row.name.is_empty()));
+            rows.sort_by(|one, other| one.name.cmp(&other.name));
+            let by_name = rows.chunk_by(|one, other| one.name == other.name);
+            let listed = by_name.filter(|parts| wants_all || parts.len() >= ROW_SAMPLES_MIN);
+            busiest(listed.flatten().cloned(), query.order, query.rows_max)
         };
         UsageResponse {
             busy_prefixes: list(&|Sample { counts, .. }| {
@@ -247,7 +252,8 @@ mod tests {
 
     use super::*;
 
-    /// Goal: among more distinct keys than a core keeps, a hot key and a busy prefix get their shares. Old samples expire.
+    /// Goal: among more distinct keys than a core keeps, a hot key and a busy prefix get their shares. Single samples
+    /// get a row only among all rows. Old samples expire.
     #[test]
     fn shares_and_expiry() {
         const COUNT: u64 = 20_000;
@@ -270,7 +276,7 @@ mod tests {
                 false => add(10, "/hot/key".to_owned()),
             }
         }
-        let query = UsageQuery {
+        let mut query = UsageQuery {
             grouping: Grouping {
                 prefix: Bytes::new(),
                 separator: "/".into(),
@@ -285,12 +291,13 @@ mod tests {
         let (key, prefix) = (&report.busy_keys[0], &report.busy_prefixes[0]);
         assert!(key.name == "/hot/key" && percent(key).abs_diff(25) < 4);
         assert!(prefix.name == "/many/" && percent(prefix).abs_diff(75) < 4);
-        assert_eq!((report.busy_keys.len(), report.window_seconds), (5, 119));
+        assert_eq!((report.busy_keys.len(), report.window_seconds), (1, 119));
         assert_eq!(
             core.reservoirs.lock().unwrap()[0][0].kept.len(),
             SAMPLES_MAX
         );
 
+        query.rows_max = ROWS_MAX as usize;
         assert_eq!(samples.report(at(120), &query).busy_keys, []);
         add(121, "/new".to_owned());
         let report = samples.report(at(122), &query);

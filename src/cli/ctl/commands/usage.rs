@@ -110,7 +110,8 @@ impl Usage {
 fn gather(members: &mut [Client], request: UsageRequest, whole: &mut UsageResponse) -> Vec<String> {
     let (order, rows_max) = (request.order(), request.limit as usize);
     let request = UsageRequest {
-        limit: ROWS_MAX,
+        // At the highest limit, a member also lists the rows with too few samples.
+        limit: request.limit.max(ROWS_MAX / 2),
         skip_scan: true,
         ..request
     };
@@ -184,7 +185,13 @@ fn report(response: &UsageResponse, place: &str, draw: fn(&Table) -> String) -> 
         parts.push(text);
     }
     let seconds = response.window_seconds.max(1);
-    parts.push(match response.busy_clients.is_empty() {
+    let lists = [
+        ("prefix", &response.busy_prefixes),
+        ("key", &response.busy_keys),
+        ("client", &response.busy_clients),
+    ];
+    let is_quiet = lists.iter().all(|(_, list)| list.is_empty());
+    parts.push(match is_quiet {
         true => format!("Too few requests for an estimate {place} in the last {seconds} s.\n"),
         false => format!("Busiest {place} in the last {seconds} s, estimated from a sample:\n"),
     });
@@ -201,15 +208,13 @@ fn report(response: &UsageResponse, place: &str, draw: fn(&Table) -> String) -> 
             rate(busy.watch_events),
         ]
     };
-    for (title, list) in [
-        ("prefix", &response.busy_prefixes),
-        ("key", &response.busy_keys),
-        ("client", &response.busy_clients),
-    ] {
+    for (title, list) in lists {
         if !list.is_empty() {
             let titles = format!("{title}, writes/s, reads/s, bytes/s, watch events/s");
             let table = Table::new(&titles, list.iter().map(row));
             parts.push(draw(&table.with_names_first()));
+        } else if !is_quiet {
+            parts.push(format!("No {title} stands out.\n"));
         }
     }
     parts.join("\n")
