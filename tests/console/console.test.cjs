@@ -1,7 +1,7 @@
 // The console in headless Chromium, against real members. `tools/test console` installs the tools and runs this file.
 
 const assert = require("node:assert/strict");
-const { mkdtempSync, rmSync, writeFileSync } = require("node:fs");
+const { mkdtempSync, readFileSync, rmSync, writeFileSync } = require("node:fs");
 const { tmpdir } = require("node:os");
 const { join } = require("node:path");
 const { after, before, describe, test } = require("node:test");
@@ -28,6 +28,8 @@ describe("the console", { concurrency: true }, () => {
   test("a new page has the history", history);
   test("login and permissions, over TLS and with shards", logins);
   test("signed tokens, single keys and failed pages", deadEnds);
+  test("the history of a key", { concurrency: 1 }, keyHistory);
+  test("a resumption is no election", resumption);
   test("the policy, the metrics port and the flag", guards);
 });
 
@@ -149,8 +151,8 @@ async function threeMembers(t) {
 
     await search(page, "/app/");
     await keys.filter({ hasText: MARKUP }).click();
-    const values = card(page, "History").locator("pre");
-    await shows(values, "first");
+    const values = card(page, "History").locator("pre.value");
+    await shows(card(page, "History").locator("del"), "first");
     // A retried put adds an equal version.
     assert.deepEqual([...new Set(await values.allTextContents())], [MARKUP, "first"]);
     await assertNoMarkup();
@@ -222,6 +224,8 @@ async function threeMembers(t) {
     await visit(watching.page, "Overview");
     first.process.kill("SIGKILL");
     await shows(watching.page.getByRole("alert"), "has no leader: it reaches 1 of 3 voters, and needs 2");
+    await watching.page.goto(`${other.url}/ui#keys?prefix=/two++spaces`);
+    await shows(card(watching.page, "History"), /Deleted at revision.*x00/);
     other.process.kill("SIGKILL");
     await shows(watching.page.getByRole("alert"), "does not report its state");
   });
@@ -313,8 +317,13 @@ async function logins(t) {
   await shows(page.getByRole("alert"), "Usage needs a user with the role root");
   await page.goto(`${member.url}/ui#keys?prefix=/app/&key=/secret`);
   await shows(card(page, "History"), "Permission denied");
-  await card(page, "Keys").getByRole("link", { name: "/app/open" }).click();
+  await page.locator(".key-list").getByRole("link", { name: "/app/open" }).click();
   await shows(card(page, "History"), "readable");
+  await visit(page, "Keys");
+  await shows(card(page, "Keys"), /Your user may read only the prefix \/app\/\/app\/open$/);
+  await search(page, "/secret");
+  await shows(card(page, "Keys"), "None of these keys has this prefix");
+  await shows(card(page, "History"), "Select a key");
 
   await page.getByRole("button", { name: "Log out" }).click();
   await logIn(page, "root", "root-password");
@@ -323,7 +332,7 @@ async function logins(t) {
   await shows(keys, "/secret");
   assert.deepEqual(await keys.allTextContents(), ["/a", "/app", "/app/open", "/secret"]);
   await keys.first().click();
-  await shows(card(page, "History"), "newOlder versions were compacted");
+  await shows(card(page, "History"), /new.*Older versions were compacted/);
   // The browser logs each response with an error status.
   assert.deepEqual(
     errors.filter((error) => !/status of 40[013]/.test(error)),
@@ -349,6 +358,9 @@ async function deadEnds(t) {
     "user add ann:secret",
     "role add one",
     "role grant-permission one read /one",
+    "role grant-permission one readwrite /k1010 /k1012",
+    "role grant-permission one read /k1011 /k1013",
+    "role grant-permission one write /k1020",
     "user grant-role ann one",
     "auth enable",
   ]) {
@@ -364,9 +376,13 @@ async function deadEnds(t) {
   await shows(page.getByRole("alert"), "The login failed");
   await logIn(page, "ann", "secret");
   await visit(page, "Keys");
+  const listed = page.locator(".key-list a");
+  await shows(listed, "/one");
+  assert.deepEqual(await listed.allTextContents(), ["/k1010", "/k1011", "/k1012", "/one"]);
   await search(page, "/one");
-  await card(page, "Keys").getByRole("link", { name: "/one" }).click();
   await shows(card(page, "History"), "readable");
+  await shows(card(page, "Keys"), /the key \/one\/one$/);
+  assert.equal(await page.getByRole("alert").count(), 0);
 
   await ctl(member, "--user=root:secret", "user", "add", "bob:secret");
   await search(page, "/k");
@@ -383,6 +399,154 @@ async function deadEnds(t) {
   await shows(card(page, "History"), /Deleted at revision.*old/);
   await page.goto(`${member.url}/ui#keys?key=/never`);
   await shows(card(page, "History"), "This key does not exist");
+}
+
+/** @param {TestContext} t */
+async function keyHistory(t) {
+  const [member] = await start(t, ["m1"], "--bcrypt-cost=4", "--shard-prefixes=/doc/");
+  assert(member);
+  const base64 = (/** @type {string | Buffer} */ bytes) => Buffer.from(bytes).toString("base64");
+  /** @param {string} key @param {string | Buffer} value */
+  const put = (key, value) => call(member, "kv/put", { key: btoa(key), value: base64(value) });
+  const remove = (/** @type {string} */ key) => call(member, "kv/deleterange", { key: btoa(key) });
+  const { page, errors } = await open(member);
+  t.after(() => page.close());
+  await page.setViewportSize({ width: 390, height: 800 });
+  const [history, versions] = [card(page, "History"), page.getByRole("article")];
+  const assertFits = async () => {
+    const isWide = "[document.documentElement, ...document.querySelectorAll('.scroll, td, th')].some(";
+    assert.equal(await page.evaluate(`${isWide}(it) => it.scrollWidth > it.clientWidth)`), false);
+  };
+  await visit(page, "Keys");
+
+  await t.test("two versions of a large document differ visibly", async () => {
+    const fields = Object.fromEntries(Array.from({ length: 700 }, (_, at) => [`field${at}`, at]));
+    await put("/doc/a", JSON.stringify(fields));
+    await put("/doc/a", JSON.stringify({ ...fields, field100: 7 }));
+    await put("/doc/a", JSON.stringify({ ...fields, field100: 7, field600: MARKUP }));
+    await search(page, "/doc/a");
+    await shows(versions.nth(1).locator("ins"), "7");
+    const changes = () => versions.first().locator("del, ins").allTextContents();
+    assert.deepEqual(await changes(), ["600", `"${MARKUP}"`]);
+    assert(String(await versions.first().locator(".changes").textContent()).length < 300);
+    await versions.first().getByLabel("Changes since").selectOption("revision 2");
+    assert.deepEqual(await changes(), ["100", "7", "600", `"${MARKUP}"`]);
+    await assertFits();
+  });
+
+  await t.test("a difference rebuilds both values, also beyond the limit of its search", async () => {
+    const failed = await page.evaluate(async (path) => {
+      const { diff } = await import(path);
+      let seed = 1;
+      const random = (/** @type {number} */ below) => {
+        seed = (seed * 48_271) % 2_147_483_647;
+        return seed % below;
+      };
+      const words = ["a", "word", " ", "\n", "\0", "\xc3\xa9", "\xff"];
+      const text = (/** @type {number} */ length) => Array.from({ length }, () => words[random(7)]).join("");
+      const pairs = Array.from({ length: 2_000 }, () => [text(random(30)), text(random(30))]);
+      pairs.push([`begin ${text(50_000)} end`, `begin ${text(40_000)} end`]);
+      return pairs.find(([old, fresh]) => {
+        const hunks = /** @type {Record<string, string>[]} */ (diff(old, fresh));
+        const side = (/** @type {string} */ name) => hunks.map((hunk) => `${hunk.kept}${hunk[name]}`).join("");
+        return side("removed") !== old || side("added") !== fresh;
+      });
+    }, "/ui/diff.js");
+    assert.equal(failed, undefined);
+  });
+
+  await t.test("a key is followed across its deletions, and opens by its name", async () => {
+    for (const value of ["first", "second"]) {
+      await put("/doc/b", value);
+      await remove("/doc/b");
+    }
+    await put("/doc/bb", "another key");
+    await search(page, "/doc/b");
+    await shows(history, /Deleted at revision 8.*second.*Deleted at revision 6.*first/);
+    await put("/doc/b", "third");
+    await page.reload();
+    await shows(history, /Revision 10.*third.*Deleted at revision 8.*second.*Deleted at revision 6.*first/);
+
+    await put("/gone", "old");
+    await remove("/gone");
+    await visit(page, "Usage");
+    await card(page, "Size by prefix").getByRole("link", { name: "/gone" }).click();
+    await shows(history, /Deleted at revision 3.*old/);
+  });
+
+  await t.test("a large value is cut between characters, and can be read and saved whole", async () => {
+    const text = `${"a".repeat(63_999)}${"€".repeat(50_000)}end`;
+    const value = Buffer.concat([Buffer.from(text), Buffer.of(0, 255)]);
+    await put("/large", value);
+    await search(page, "/large");
+    await shows(history, "Show more");
+    assert.equal(await history.locator("pre").textContent(), "a".repeat(63_999));
+    await history.getByRole("button", { name: "Show more" }).click();
+    assert.equal(await history.locator("pre").textContent(), `${text}\\x00\\xff`);
+    const [download] = await Promise.all([page.waitForEvent("download"), history.getByText("Download").click()]);
+    assert.equal(download.suggestedFilename(), "large-4.bin");
+    assert(readFileSync(await download.path()).equals(value));
+  });
+
+  await t.test("the usage explains its sizes, and lists no key for a single sample", async () => {
+    // A sample of a transaction stands for all its operations.
+    for (let round = 0; round < 20; round++) {
+      const reads = Array.from({ length: 20 }, (_, at) => {
+        const success = [1, 2, 3, 4, 5].map((part) => ({
+          request_range: { key: btoa(`/many/${round}-${at}-${part}`) },
+        }));
+        return call(member, "kv/txn", { success });
+      });
+      await Promise.all(reads);
+    }
+    await visit(page, "Usage");
+    const sizes = card(page, "Size by prefix");
+    await shows(sizes, "Stored is the size");
+    const lines = await sizes
+      .locator("th.number")
+      .evaluateAll((cells) => cells.map((cell) => cell.getBoundingClientRect().top));
+    assert.equal(new Set(lines).size, 1);
+    await assertFits();
+    await search(page, "/many/");
+    await eventually(async () => {
+      await call(member, "kv/range", { key: btoa(`/many/${crypto.randomUUID()}`) });
+      assert.match(String(await card(page, "Busiest keys").textContent()), /No key stands out/);
+    });
+    assert.match(await ctl(member, "usage", "/many/"), /No key stands out/);
+    await search(page, "/idle/");
+    await shows(card(page, "Busiest keys"), "Too few requests");
+    assert.deepEqual(errors, []);
+  });
+
+  await t.test("turning authentication on ends no login", async () => {
+    for (const line of ["user add root:secret", "user grant-role root root", "auth enable"]) {
+      await ctl(member, ...line.split(" "));
+    }
+    await shows(page.locator("#login-error"), "Authentication was turned on");
+  });
+}
+
+/** @param {TestContext} t */
+async function resumption(t) {
+  const members = await start(t, ["m1", "m2", "m3"]);
+  // The followers may win an election instead.
+  const { leader, term } = await eventually(async () => {
+    const { leader, follower, other } = await roles(members);
+    const status = () => call(leader, "maintenance/status", {});
+    const { raftTerm } = await status();
+    for (const frozen of [follower, other]) frozen.process.kill("SIGSTOP");
+    await eventually(async () => assert(!(await status()).leader));
+    for (const frozen of [follower, other]) frozen.process.kill("SIGCONT");
+    await call(leader, "kv/put", { key: btoa("k") });
+    assert.equal((await status()).raftTerm, raftTerm);
+    return { leader, term: raftTerm };
+  });
+  const { page } = await open(leader);
+  t.after(() => page.close());
+  await visit(page, "Timeouts");
+  const elections = card(page, "Recent elections");
+  await shows(elections, "First leader");
+  assert.equal(await elections.getByRole("cell", { name: term, exact: true }).count(), 1);
 }
 
 /** @param {TestContext} t */

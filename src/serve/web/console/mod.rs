@@ -29,7 +29,7 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
 
 /// Name below `/ui/`, type and text of each file.
 #[rustfmt::skip]
-const FILES: [(&str, &str, &str); 12] = [
+const FILES: [(&str, &str, &str); 14] = [
     ("", HTML, include_str!("assets/index.html")),
     ("console.css", "text/css; charset=utf-8", include_str!("assets/console.css")),
     ("icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
@@ -42,6 +42,8 @@ const FILES: [(&str, &str, &str); 12] = [
     ("timeouts.js", SCRIPT, include_str!("assets/timeouts.js")),
     ("usage.js", SCRIPT, include_str!("assets/usage.js")),
     ("keys.js", SCRIPT, include_str!("assets/keys.js")),
+    ("versions.js", SCRIPT, include_str!("assets/versions.js")),
+    ("diff.js", SCRIPT, include_str!("assets/diff.js")),
 ];
 
 pub(super) fn has_page(request: &PageRequest<'_>) -> bool {

@@ -68,6 +68,7 @@
  * @property {number | null} sync_ms
  * @property {number[]} core_loads
  *
+ * @typedef {{key: string, value?: string, mod_revision: string, version: string, lease?: string}} KeyValue
  * @typedef {{text: string, longest_ms: number}} Wait
  * @typedef {{fact: string, advice: string}} Finding
  * @typedef {{id: string, samples: number, ms: (number | null)[]}} Delay
@@ -77,14 +78,12 @@
  * @property {(state: State, samples: Sample[]) => void} [update] Called with each new state.
  */
 
-const TOKEN = "kontiki-token";
+const [TOKEN, USER] = ["kontiki-token", "kontiki-user"];
 const STATE_TIMEOUT_MS = 5_000;
 const CALL_TIMEOUT_MS = 120_000;
-/** Time for which a watch looks for deletions. */
-const SEARCH_MS = 1_500;
 
 /** gRPC's codes. */
-export const PERMISSION_DENIED = 7;
+const PERMISSION_DENIED = 7;
 export const OUT_OF_RANGE = 11;
 /** etcd's text for a signed token from before a change of any user or role. It has no code of its own. */
 const OLD_TOKEN = "etcdserver: revision of auth store is old";
@@ -98,6 +97,23 @@ export class CallError extends Error {
     this.status = status;
     /** @type {number | undefined} */
     this.code = error.code;
+  }
+}
+
+/** @param {unknown} error */
+export const isDenied = (error) => error instanceof CallError && error.code === PERMISSION_DENIED;
+
+/**
+ * Returns the result of a request. Yields each error, and repeats the request when the reader continues.
+ * @template T @param {() => Promise<T>} attempt @returns {AsyncGenerator<Error, T>}
+ */
+export async function* retried(attempt) {
+  for (;;) {
+    try {
+      return await attempt();
+    } catch (error) {
+      yield error instanceof Error ? error : new Error(String(error));
+    }
   }
 }
 
@@ -123,39 +139,80 @@ export async function fetchState(withHistory) {
   return (await request(path, { headers: authorization(), signal: AbortSignal.timeout(STATE_TIMEOUT_MS) })).json();
 }
 
-/** @param {string} path @param {object} message */
+/** @param {string} path @param {object | object[]} message A stream takes several. */
 function post(path, message, headers = authorization()) {
+  const body = [message].flat().map((one) => JSON.stringify(one));
   const signal = AbortSignal.timeout(CALL_TIMEOUT_MS);
-  return request(`/v3/${path}`, { method: "POST", headers, body: JSON.stringify(message), signal });
+  return request(`/v3/${path}`, { method: "POST", headers, body: body.join("\n"), signal });
 }
 
-/** Makes a call through the JSON gateway. @param {"kv/range" | "kontiki/usage"} path @param {object} message */
+/**
+ * Makes a call through the JSON gateway.
+ * @param {"kv/range" | "kontiki/usage" | "auth/user/get" | "auth/role/get"} path @param {object} message
+ */
 export async function call(path, message) {
   return (await post(path, message)).json();
 }
 
+/** @param {object} request @returns {Promise<{header: {revision: string}, kvs?: KeyValue[], more?: boolean}>} */
+export const range = (request) => call("kv/range", { ...request, serializable: true });
+
+/** Yields the results of a stream, and ends it when the reader leaves. @param {Response} response */
+async function* results(response) {
+  const reader = response.body?.pipeThrough(new TextDecoderStream()).getReader();
+  try {
+    for (let rest = ""; ;) {
+      const piece = await reader?.read();
+      if (!piece || piece.done) throw new Error("The member has ended the stream");
+      const lines = (rest + piece.value).split("\n");
+      rest = lines.pop() ?? "";
+      for (const { result, error } of lines.map((line) => JSON.parse(line))) {
+        if (error) throw new Error(error.message);
+        yield result;
+      }
+    }
+  } finally {
+    await reader?.cancel();
+  }
+}
+
 /**
- * Returns the revision of a key's last deletion, if a short watch of the history finds one.
- * @param {string} key @returns {Promise<string | undefined>}
+ * Returns the revisions of a key's deletions, oldest first, and the last compaction if there was one.
+ * @param {string} key @param {bigint} until Last revision that is needed.
  */
-export async function lastDeletion(key, start_revision = "1") {
-  const message = { create_request: { key: btoa(key), start_revision, filters: ["NOPUT"] } };
-  const reader = (await post("watch", message)).body?.pipeThrough(new TextDecoderStream()).getReader();
-  // A watch does not tell when it has reached the present.
-  setTimeout(() => reader?.cancel(), SEARCH_MS);
-  let text = "";
-  for (let piece = await reader?.read(); piece && !piece.done; piece = await reader?.read()) text += piece.value;
-  const lines = text.split("\n").slice(0, -1);
-  const results = lines.map((line) => JSON.parse(line).result ?? {});
-  const compacted = results.find((result) => result.compact_revision)?.compact_revision;
-  if (compacted && start_revision === "1") return lastDeletion(key, compacted);
-  return results.flatMap((result) => result.events ?? []).at(-1)?.kv.mod_revision;
+export async function deletionsOf(key, until) {
+  /** @type {{revisions: bigint[], compacted?: bigint}} */
+  const found = { revisions: [] };
+  for (let next = 1n; next <= until;) {
+    const create_request = { key: btoa(key), start_revision: String(next), filters: ["NOPUT"] };
+    // The response to the second request tells how far the watch has come.
+    for await (const result of results(await post("watch", [{ create_request }, { progress_request: {} }]))) {
+      for (const { kv } of result.events ?? []) found.revisions.push(BigInt(kv.mod_revision));
+      if (result.compact_revision) next = found.compacted = BigInt(result.compact_revision);
+      else if (result.canceled) throw new Error(result.cancel_reason);
+      else if (result.created || result.events) continue;
+      else next = BigInt(result.header.revision) + 1n;
+      break;
+    }
+  }
+  return found;
+}
+
+/** Returns the user's permissions to read, as bytes. Needs a leader. */
+export async function readPermissions() {
+  /** @type {{roles?: string[]}} */
+  const { roles = [] } = await call("auth/user/get", { name: sessionStorage.getItem(USER) });
+  /** @type {{perm?: {permType?: string, key: string, range_end?: string}[]}[]} */
+  const found = await Promise.all(roles.map((role) => call("auth/role/get", { role })));
+  const permissions = found.flatMap(({ perm = [] }) => perm).filter(({ permType }) => permType !== "WRITE");
+  return permissions.map(({ key, range_end = "" }) => ({ key: atob(key), end: atob(range_end) }));
 }
 
 /** @param {string} name @param {string} password */
 export async function logIn(name, password) {
   const response = await post("auth/authenticate", { name, password }, {});
   sessionStorage.setItem(TOKEN, (await response.json()).token);
+  sessionStorage.setItem(USER, name);
 }
 
 export function forgetToken() {

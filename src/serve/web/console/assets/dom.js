@@ -1,6 +1,6 @@
 // Elements that all views use. Strings become text nodes, never markup.
 
-import { CallError, PERMISSION_DENIED } from "./api.js";
+import { isDenied } from "./api.js";
 
 /** @typedef {Node | string | false | null | undefined} Child */
 /** @typedef {Record<string, string | number | undefined>} Attributes */
@@ -61,8 +61,7 @@ export function notice(kind, title, ...details) {
 
 /** @param {unknown} error @param {string} remedy What to do if the permission is missing. */
 export function failure(error, remedy) {
-  if (error instanceof CallError && error.code === PERMISSION_DENIED)
-    return notice("warning", "Permission denied", remedy);
+  if (isDenied(error)) return notice("warning", "Permission denied", remedy);
   return notice("problem", "The request failed", error instanceof Error ? error.message : String(error));
 }
 

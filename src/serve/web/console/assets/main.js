@@ -30,6 +30,8 @@ let state;
 let view;
 /** @type {Sample[]} */
 let samples = [];
+/** Whether the request for the last state had a token. */
+let wasLoggedIn = false;
 /** Time from which a poll asks for the history, by performance.now. */
 let historyDue = 0;
 /** For each member, its count of round trips in a term, and the time of the last change. @type {Map<string, {mark: string, since: number}>} */
@@ -83,8 +85,10 @@ function showState(fresh) {
 
 /** Removes all data from the page. */
 function showLogin() {
-  const reason = "It has expired, or a user or a role has changed. Log in again.";
-  if (state) show(find("#login-error"), notice("warning", "Your login has ended", reason));
+  const reason = wasLoggedIn
+    ? notice("warning", "Your login has ended", "It has expired, or a user or a role has changed. Log in again.")
+    : notice("warning", "Authentication was turned on", "Log in to continue.");
+  if (state) show(find("#login-error"), reason);
   [state, view, samples, historyDue] = [undefined, undefined, [], 0];
   document.title = "Kontiki";
   find("main").replaceChildren();
@@ -99,7 +103,9 @@ async function poll() {
   const withHistory = performance.now() >= historyDue;
   if (withHistory) historyDue = performance.now() + HISTORY_INTERVAL_MS;
   try {
+    const isLoggedIn = hasToken();
     showState(await fetchState(withHistory));
+    wasLoggedIn = isLoggedIn;
   } catch (error) {
     needsLogin = error instanceof CallError && error.status === 401;
     if (needsLogin) {

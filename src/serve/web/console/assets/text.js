@@ -55,6 +55,12 @@ export const keyText = (bytes) => escaped(bytes, "");
 /** @param {string} bytes */
 export const valueText = (bytes) => escaped(bytes, "\\\r\n\t");
 
+/** Returns the offset at or before `at` that is not inside a character. @param {string} bytes @param {number} at */
+export function boundary(bytes, at) {
+  const begun = /[\xc2-\xf4][\x80-\xbf]*$/.exec(bytes.slice(Math.max(0, at - 3), at));
+  return begun && /[\x80-\xbf]/.test(bytes.charAt(at)) ? at - begun[0].length : at;
+}
+
 /** @param {string} text */
 export const utf8 = (text) => Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join("");
 

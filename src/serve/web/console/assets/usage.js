@@ -8,10 +8,6 @@ import { count, keyText, parseKey, size } from "./text.js";
 const PREFIXES_MAX = 100;
 const BUSY_ROWS_MAX = 10;
 const BUSY_INTERVAL_MS = 2_000;
-/** A member samples one in so many requests or events, and fewer once it has SAMPLES_MAX. See observe/busy.rs. */
-const [REQUESTS_PER_SAMPLE, EVENTS_PER_SAMPLE, SAMPLES_MAX] = [32, 256, 2_048];
-/** Samples below which an estimate says nothing. */
-const SAMPLES_MIN = 4;
 
 /**
  * @typedef {Partial<Record<"prefix" | "keys" | "bytes" | "history_versions" | "history_bytes" | "stored_bytes", string>>} Size
@@ -88,22 +84,16 @@ function sizes({ total = {}, prefixes = [], truncated }, parent) {
     truncated && "Only the largest are listed. ",
     html("a", { href: address("keys", { prefix: parent }) }, "Browse these keys"),
   );
-  return card("Size by prefix", note, content);
+  const legend = "Stored is the size of the keys and their old versions in this member's memory, after compression.";
+  return card("Size by prefix", note, content, rows.length > 0 && html("p", "note", legend));
 }
 
 /** @param {Usage} usage */
 function busy(usage) {
-  /** @param {(row: Busy) => number} of @param {number} stride @returns {(row: Busy) => boolean} */
-  const hasSamples = (of, stride) => {
-    const total = (usage.busy_clients ?? []).reduce((sum, row) => sum + of(row), 0);
-    return (row) => of(row) >= SAMPLES_MIN * Math.max(stride, total / SAMPLES_MAX);
-  };
-  const hasRequests = hasSamples((row) => Number(row.writes ?? 0) + Number(row.reads ?? 0), REQUESTS_PER_SAMPLE);
-  const hasEvents = hasSamples((row) => Number(row.watch_events ?? 0), EVENTS_PER_SAMPLE);
+  const isQuiet = !(usage.busy_prefixes || usage.busy_keys || usage.busy_clients);
   /** @param {string} title @param {string} column @param {Busy[] | undefined} list @param {(text: string) => Node} name */
   const section = (title, column, list, name) => {
     const rows = (list ?? [])
-      .filter((row) => hasRequests(row) || hasEvents(row))
       .slice(0, BUSY_ROWS_MAX)
       .map((row) => [
         name(decoded(row.name)),
@@ -114,7 +104,8 @@ function busy(usage) {
       ]);
     const content = table([column, "#Writes", "#Reads", "#Bytes", "#Watch events"], rows);
     const note = `Estimates for this member, last ${Math.round(Number(usage.window_seconds ?? 0))} s`;
-    return card(title, note, rows.length > 0 ? content : empty("None has enough requests for an estimate"));
+    const none = isQuiet ? "Too few requests for an estimate" : `No ${column.toLowerCase()} stands out`;
+    return card(title, note, rows.length > 0 ? content : empty(none));
   };
   return [
     section("Busiest prefixes", "Prefix", usage.busy_prefixes, (prefix) => link("keys", { prefix }, prefix)),
