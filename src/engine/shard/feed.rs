@@ -38,6 +38,8 @@ pub struct Batch {
     pub header: Header,
     /// Version of users and roles that are not older than the changes. `None` while a prefix shard's copy lags.
     pub auth_version: Option<u64>,
+    /// Whether that version is known, and has authentication on.
+    pub is_auth_enabled: bool,
     /// Changes of all keys, in their order.
     pub events: Vec<Event>,
     /// Whether the events have the keys before them.
@@ -160,6 +162,7 @@ impl Feed {
         let next_pin = keyspace.pin_events(next, self.pin.as_ref());
         (batch.shard, batch.pin) = (shard.id(), self.pin.replace(next_pin));
         batch.auth_version = shard.has_auth().then(|| shard.auth().version());
+        batch.is_auth_enabled = shard.has_auth() && shard.auth().is_enabled();
         batch.header = Header {
             revision: next - 1,
             term: shard.raft().term(),

@@ -140,6 +140,8 @@ pub struct Settings {
     pub lease_checkpoint_interval: Option<Duration>,
     /// Time after its last use at which a simple token ends.
     pub token_ttl: Duration,
+    /// `--client-cert-optional`: while authentication is off, callers that [need a login](Caller::needs_login) have no rights.
+    pub has_optional_certificates: bool,
     /// Decides every random choice.
     pub seed: u64,
     /// Planted defects; none in a build that serves.
@@ -484,6 +486,9 @@ impl Shard {
                 self.answer(origin, result);
             }
             Request::Write(mut request) => {
+                if let Err(error) = self.admit_write(&origin, &caller, &request) {
+                    return self.refuse(origin, error.into());
+                }
                 // A member that forwards a grant compares its entry with what it has sent.
                 if let WriteRequest::Lease(LeaseRequest::Grant { ttl_seconds, .. }) = &mut request
                     && matches!(origin, Origin::Client(_))

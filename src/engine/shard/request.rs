@@ -11,7 +11,9 @@ use super::state::migration::{Migration, MigrationRefusal, MigrationStep};
 use crate::base::limits::MOVED_BYTES_MAX;
 use crate::base::timeouts::{TimeoutPolicy, TimeoutStatus};
 use crate::base::{ClusterId, Index, Instant, LeaseId, MemberId, ShardId, Term};
-use crate::keyspace::auth::{self, AuthError, AuthTable, Permission, Principal, TokenDigest};
+use crate::keyspace::auth::{
+    self, AuthError, AuthTable, Permission, Principal, Proof, TokenDigest,
+};
 use crate::keyspace::read::cursor::Cursor;
 use crate::keyspace::read::events::Event;
 use crate::keyspace::read::usage::{UsagePage, UsageScan};
@@ -109,6 +111,8 @@ pub enum Caller {
     /// A client without a token or a certificate.
     #[default]
     Anonymous,
+    /// A client without a user, whose member has admitted it: by a certificate, or because it demands none.
+    Admitted,
     /// This member, for probes and for watches that were permitted before. It may read everything.
     Member,
     /// A client with a simple token. The shard finds the user.
@@ -126,6 +130,16 @@ impl Caller {
         match self {
             Caller::User(user) => Some(user),
             _ => None,
+        }
+    }
+
+    /// Returns whether only a login gives this caller access, if certificates are optional.
+    #[must_use]
+    pub fn needs_login(&self) -> bool {
+        match self {
+            Caller::Admitted | Caller::Member => false,
+            Caller::User(user) => user.proof != Proof::Certificate,
+            Caller::Anonymous | Caller::Token(_) | Caller::BadToken => true,
         }
     }
 }

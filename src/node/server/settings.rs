@@ -150,6 +150,7 @@ pub(super) fn shard_settings(
             .checkpoints_leases
             .then_some(LEASE_CHECKPOINT_INTERVAL),
         token_ttl: config.auth.token_ttl,
+        has_optional_certificates: false,
         seed,
         planted: Planted::NOTHING,
     }

@@ -534,6 +534,7 @@ impl Member {
             stored_level: self.disk.level,
             quota_bytes,
             token_ttl: std::time::Duration::from_mins(5),
+            has_optional_certificates: false,
             auto_compaction: None,
             memory_budget_bytes: budget_bytes.unwrap_or(u64::MAX),
             plain_bytes_max: conditions.plain_bytes_max[(self.number + self.life as usize) % 4],

@@ -12,15 +12,15 @@ use crate::base::Instant;
 use crate::base::ShardId;
 use crate::base::limits::SHARD_QUEUE_REQUESTS_MAX;
 use crate::keyspace::auth::{
-    Access, AuthError, AuthTable, Change, Checker, MergedPermissions, Permission, Proof, ROOT,
-    TokenDigest,
+    Access, AuthError, AuthTable, Change, Checker, MergedPermissions, Need, Permission, Proof,
+    ROOT, TokenDigest,
 };
 use crate::keyspace::steps::Steps;
 use crate::raft::Round;
 use crate::shard::Shard;
 use crate::shard::cluster::ClusterChange;
 use crate::shard::event::{
-    AuthQuery, AuthResponse, Caller, LocalRequest, Refusal, Request, Response,
+    AuthQuery, AuthResponse, Caller, LocalRequest, Refusal, Request, Response, WriteRequest,
 };
 use crate::shard::state::evaluate::Recipient;
 
@@ -127,6 +127,9 @@ impl Shard {
         steps: &mut Steps,
         needs: impl FnOnce(Check<'_>) -> Verdict,
     ) -> Result<(), Refusal> {
+        if self.is_stranger(table, caller) {
+            return Ok(needs(&deny)?);
+        }
         if !table.is_enabled() || *caller == Caller::Member {
             return Ok(());
         }
@@ -136,6 +139,26 @@ impl Shard {
         let verdict = needs(&|need| checker.borrow_mut().check(need));
         steps.take_many(checker.borrow().steps());
         Ok(verdict?)
+    }
+
+    /// Rejects the write of a stranger at its own member. A forward names only a user, so the leader could not tell.
+    pub(in crate::shard) fn admit_write(
+        &self,
+        origin: &Origin,
+        caller: &Caller,
+        request: &WriteRequest,
+    ) -> Verdict {
+        match self.is_stranger(self.auth(), caller) && matches!(origin, Origin::Client(_)) {
+            true => needs::of_write(request, &deny),
+            false => Ok(()),
+        }
+    }
+
+    /// Returns whether certificates are optional, and the caller has neither a certificate nor a login that counts.
+    fn is_stranger(&self, table: &AuthTable, caller: &Caller) -> bool {
+        self.settings.has_optional_certificates
+            && caller.needs_login()
+            && !(table.is_enabled() && caller.user().is_some())
     }
 
     /// Decides whether a caller may make a request that this member responds to alone.
@@ -182,6 +205,11 @@ impl Shard {
             Err(refusal) => self.wait_at_head(recipient, Err(refusal)),
         }
     }
+}
+
+/// Gives a stranger the error on which clients log in again.
+fn deny(_: Need<'_>) -> Verdict {
+    Err(AuthError::UserEmpty)
 }
 
 pub(super) fn answer(table: &AuthTable, query: &AuthQuery) -> Result<AuthResponse, AuthError> {

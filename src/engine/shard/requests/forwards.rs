@@ -507,7 +507,7 @@ impl Shard {
         {
             return self.refuse(origin, Refusal::LeaderChanged);
         }
-        let caller = user.map_or(Caller::Anonymous, Caller::User);
+        let caller = user.map_or(Caller::Admitted, Caller::User);
         self.take(origin, deadline, caller, body.into());
     }
 

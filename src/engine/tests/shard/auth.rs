@@ -12,6 +12,7 @@ use kontiki_engine::keyspace::request::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyRange, KeyValue, PutRequest,
     RangeRequest, RequestOp, ResponseOp, TxnRequest,
 };
+use kontiki_engine::shard::Settings;
 use kontiki_engine::shard::event::{
     Caller, ChangesRequest, LeaseRequest, LocalRequest, Refusal, Request, Response,
 };
@@ -80,7 +81,11 @@ pub(crate) fn users() -> Vec<Change> {
 impl Group {
     /// Three members, at which ann may use the key `a`.
     pub(crate) fn with_users() -> Group {
-        let mut group = Group::start(3, 1 << 20);
+        Group::with_users_and(|_| {})
+    }
+
+    fn with_users_and(change: impl Fn(&mut Settings)) -> Group {
+        let mut group = Group::start_changed(3, 1 << 20, change);
         users()
             .into_iter()
             .for_each(|change| group.change_auth(change));
@@ -437,4 +442,43 @@ fn random_roles_and_requests() {
         }
     }
     assert!(accepted > 300 && denied > 300, "{accepted} and {denied}");
+}
+
+/// Goal: with optional certificates, only a certificate gives access once authentication is off. That includes the
+/// requests of a follower that has not seen the change.
+#[test]
+fn optional_certificates_close_with_authentication() {
+    let forged = Caller::Token(TokenDigest::of(b"forged"));
+    let renewal = LeaseRequest::KeepAlive(vec![LeaseId(1)]).into();
+    for request in [put("a", "1"), get("a", false), renewal] {
+        for case in 0..5 {
+            let mut group =
+                Group::with_users_and(|settings| settings.has_optional_certificates = true);
+            let (leader, ann) = (group.leader(), group.log_in());
+            let revision = group.members[&leader].shard.cluster().auth().revision();
+            let follower = group.followers()[0];
+            assert_eq!(group.error_of(follower, &ann, request.clone()), None);
+            assert!(
+                group
+                    .error_of(follower, &Caller::Admitted, request.clone())
+                    .is_some()
+            );
+            let callers = [
+                ann,
+                signed("ann", revision),
+                forged.clone(),
+                Caller::Anonymous,
+                Caller::BadToken,
+            ];
+            group.cut_off.insert(follower);
+            group.change_auth(Change::Disable);
+            for member in [follower, follower, leader] {
+                let error = group.error_of(member, &callers[case], request.clone());
+                assert!(error.is_some(), "{:?} may make {request:?}", callers[case]);
+            }
+            for caller in [user("ann"), Caller::Admitted] {
+                assert_eq!(group.error_of(follower, &caller, request.clone()), None);
+            }
+        }
+    }
 }

@@ -157,6 +157,7 @@ pub(crate) fn settings() -> Settings {
         quota_bytes: None,
         write_keys_max: WRITE_KEYS_DEFAULT,
         token_ttl: Duration::from_mins(5),
+        has_optional_certificates: false,
         auto_compaction: None,
         lease_checkpoint_interval: None,
         memory_budget_bytes: u64::MAX,

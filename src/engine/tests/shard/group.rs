@@ -54,9 +54,19 @@ impl Group {
         recent_bytes_max: usize,
         checkpoints: CheckpointLimits,
     ) -> Group {
+        Group::start_changed(count, recent_bytes_max, |settings| {
+            settings.checkpoints = checkpoints
+        })
+    }
+
+    pub(crate) fn start_changed(
+        count: u64,
+        recent_bytes_max: usize,
+        change: impl Fn(&mut Settings),
+    ) -> Group {
         let start = |id: u64| {
             let mut settings = settings_of(id, count, recent_bytes_max);
-            settings.checkpoints = checkpoints;
+            change(&mut settings);
             (MemberId(id), Driver::recover(Disk::default(), settings))
         };
         let mut group = Group {
