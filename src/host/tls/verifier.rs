@@ -23,6 +23,8 @@ pub struct Clients {
     pub trust: Arc<Trust>,
     /// Subjects of CAs, by which a client chooses its certificate.
     pub hints: Vec<DistinguishedName>,
+    /// Whether a client may send no certificate.
+    pub is_optional: bool,
 }
 
 /// Verifies servers. Without CAs it accepts every certificate whose key the server has.
@@ -39,6 +41,10 @@ impl ClientCertVerifier for Clients {
         self.trust
             .verify(&parse(leaf, intermediates)?, Usage::Client, now)?;
         Ok(ClientCertVerified::assertion())
+    }
+
+    fn client_auth_mandatory(&self) -> bool {
+        !self.is_optional
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {

@@ -152,6 +152,12 @@ pub enum ConfigError {
     )]
     OpensSource { given: Given, url: String },
     #[error(
+        "client certificates are optional, so {0} would open the source of the migration to any client: require \
+         them until the migration is finished. If the source needs no certificate, remove --migrate-cert-file and \
+         --migrate-key-file"
+    )]
+    OptionalOpensSource(Given),
+    #[error(
         "multiple discovery or bootstrap flags are set: choose one of --initial-cluster, --discovery-srv and \
          --discovery-endpoints{sources}"
     )]

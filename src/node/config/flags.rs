@@ -365,7 +365,7 @@ pub const FLAGS: &[Flag] = &[
 
     works("cert-file", Text, "", Security, "Certificate chain of the client port, in PEM. All TLS files are reloaded when they change."),
     works("key-file", Text, "", Security, "Private key for --cert-file, in PEM."),
-    works("trusted-ca-file", Text, "", Security, "CA certificates for verifying clients. If set, every client needs a certificate."),
+    works("trusted-ca-file", Text, "", Security, "CA certificates for verifying clients. If set, every client needs a certificate, except with --client-cert-optional."),
     works("client-cert-auth", Bool, "false", Security, "Require client certificates signed by --trusted-ca-file, and use their common names as user names."),
     works("client-crl-file", Text, "", Security, "Revocation list for client certificates, in PEM or DER."),
     works("client-cert-allowed-hostname", Text, "", Security, "Allowed host names, comma-separated; a client certificate must match one."),
@@ -416,6 +416,7 @@ pub const FLAGS: &[Flag] = &[
     works("cores", Text, "all", Kontiki, "CPUs to use: all (within a container's quota, and at most one per 160 MiB of memory), a count, or a list such as 0,2-3 (2-2 for CPU 2 alone)."),
     works("discovery-dns-server", Text, "", Kontiki, "Name server for --discovery-srv, as IP:port; those of /etc/resolv.conf by default."),
     works("replicas-file", Text, "", Kontiki, "File with the wanted number of members, 1 to 9. The pods of a StatefulSet then bootstrap, join, remove and replace members by themselves. Needs --peer-trusted-ca-file."),
+    works("client-cert-optional", Bool, "false", Kontiki, "Let clients without a certificate connect and log in. While authentication is off, they get no access. Needs --trusted-ca-file."),
     works("root-password-file", Text, "", Kontiki, "File with the password of the user root. The member enables authentication before it accepts clients, and the leader keeps the password equal to the file."),
     works("initial-root-password-file", Text, "", Kontiki, "File with the first password of the user root, for --replicas-file. A pod that bootstraps an empty cluster enables authentication with it, except with --migrate-from. Existing data stays unchanged."),
     works("migrate-from", Text, "", Kontiki, "Client URLs of the source of `kontiki migrate`, comma-separated. The member passes its clients' calls through to them until the migration is finished."),

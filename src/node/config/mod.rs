@@ -131,6 +131,8 @@ pub struct AuthSettings {
     pub bcrypt_cost: u32,
     /// Whether the common name in a client's certificate counts as its user.
     pub certificates_name_users: bool,
+    /// Whether a client without a certificate may connect. It then needs a login, so authentication must be on.
+    pub has_optional_certificates: bool,
     /// File with the password that the user root must have.
     pub root_password_file: Option<PathBuf>,
     /// File with the password that root gets when this pod bootstraps an empty cluster. `None` with `--migrate-from`.

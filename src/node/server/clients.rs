@@ -9,7 +9,7 @@ use kontiki_runtime::io::client_stream::{ClientStream, Duplex};
 use kontiki_runtime::io::executor::{Queue, spawn_for_clients, spawn_local};
 use kontiki_runtime::io::mailbox::{Receiver, Sender};
 use kontiki_runtime::io::net::Accepted;
-use kontiki_runtime::tls::{Tls, common_name};
+use kontiki_runtime::tls::{Tls, common_name, has_certificate};
 use kontiki_serve::rpc::{self, Client, Edge, Moving};
 
 use super::ClientListener;
@@ -99,6 +99,7 @@ impl Clients {
         let handshake = Box::pin(self.handshakes.accept(&tls, accepted, &edge));
         if let Some(stream) = handshake.await {
             client.has_tls = true;
+            client.has_certificate = has_certificate(stream.get_ref().1);
             client.common_name = common_name(stream.get_ref().1).filter(|_| names_users);
             self.pass_on(rpc::serve_connection(stream, edge, client).await);
         }

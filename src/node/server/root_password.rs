@@ -139,7 +139,7 @@ impl RootPassword {
             return Ok(PAUSE_SETTLED);
         }
         // This check is local, so a member without a leader passes it too.
-        let anonymous = shard.ask_as(Caller::Anonymous, LocalRequest::RequireRoot.into());
+        let anonymous = shard.ask_as(Caller::Admitted, LocalRequest::RequireRoot.into());
         match anonymous.await {
             Err(Refusal::Auth(_)) => {}
             Err(error) => return Err(error.into()),

@@ -150,7 +150,7 @@ pub(super) fn shard_settings(
             .checkpoints_leases
             .then_some(LEASE_CHECKPOINT_INTERVAL),
         token_ttl: config.auth.token_ttl,
-        has_optional_certificates: false,
+        has_optional_certificates: config.auth.has_optional_certificates,
         seed,
         planted: Planted::NOTHING,
     }
@@ -218,6 +218,7 @@ pub(super) fn edge_config(
             },
         ),
         signed_tokens: signed_tokens.map(Arc::new),
+        has_optional_certificates: config.auth.has_optional_certificates,
         bcrypt_cost: config.auth.bcrypt_cost,
         watch_notify_interval: config.watch_notify_interval,
         backups: Backups::new(config.data_dir.clone()),

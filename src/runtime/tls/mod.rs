@@ -51,8 +51,10 @@ pub struct TlsSettings {
     pub trusted_ca_file: Option<PathBuf>,
     /// Whether the system's CAs stand in for a missing `trusted_ca_file`.
     pub trusts_system: bool,
-    /// Whether each client needs a certificate. Only set if there are CAs.
+    /// Whether each client is asked for a certificate, which must be valid. Only set if there are CAs.
     pub verifies_clients: bool,
+    /// Whether such a client may also send none.
+    pub has_optional_certificates: bool,
     /// Revoked certificates of clients.
     pub crl_file: Option<PathBuf>,
     /// Names of which the certificate of a client must have one; empty for any.
@@ -206,13 +208,24 @@ impl Tls {
                 && (common.is_empty()
                     || leaf.common_name.is_some_and(|name| common.contains(&name)))
         };
-        if hosts.is_empty() && common.is_empty() || leaf(connection).is_some_and(is_allowed) {
+        if hosts.is_empty() && common.is_empty()
+            || self.settings.has_optional_certificates && !has_certificate(connection)
+            || leaf(connection).is_some_and(is_allowed)
+        {
             return Ok(());
         }
         Err(io::Error::other(
             "client certificate authentication failed: the certificate has none of the allowed names",
         ))
     }
+}
+
+/// Returns whether the other side has sent a certificate, which the handshake has verified.
+#[must_use]
+pub fn has_certificate(connection: &CommonState) -> bool {
+    connection
+        .peer_certificates()
+        .is_some_and(|chain| !chain.is_empty())
 }
 
 /// Returns the common name of the other side.

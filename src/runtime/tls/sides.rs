@@ -64,7 +64,11 @@ impl Sides {
                 // The system's CAs are too many to name.
                 let named = trust.cas.iter().filter(|_| ca_file.is_some());
                 let hints = named.map(|ca| ca.subject_der.clone().into()).collect();
-                builder.with_client_cert_verifier(Arc::new(Clients { trust, hints }))
+                builder.with_client_cert_verifier(Arc::new(Clients {
+                    trust,
+                    hints,
+                    is_optional: settings.has_optional_certificates,
+                }))
             }
             None => {
                 assert!(

@@ -83,6 +83,16 @@ impl Edge {
         }
     }
 
+    /// Admits an anonymous caller by a certificate that names no user, if other clients may lack one.
+    pub(crate) fn certify(&self, caller: Caller, has_certificate: bool) -> Caller {
+        match caller {
+            Caller::Anonymous if has_certificate && self.config.has_optional_certificates => {
+                Caller::Admitted
+            }
+            caller => caller,
+        }
+    }
+
     fn signed_caller(&self, token: &Token, jwt: &Jwt) -> Caller {
         let mut checked = self.checked_tokens.borrow_mut();
         let verify = || jwt.verify(&token.text);

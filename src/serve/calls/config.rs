@@ -97,6 +97,8 @@ pub struct EdgeConfig {
     pub backups: Backups,
     /// `--auth-token=jwt`. `None` for simple tokens.
     pub signed_tokens: Option<Arc<SignedTokens>>,
+    /// `--client-cert-optional`.
+    pub has_optional_certificates: bool,
     /// `--bcrypt-cost`, 4 to 31.
     pub bcrypt_cost: u32,
     pub passwords: Arc<KnownPasswords>,
@@ -144,6 +146,7 @@ impl Default for EdgeConfig {
             backups: Backups::default(),
             prefixes: Prefixes::default(),
             signed_tokens: None,
+            has_optional_certificates: false,
             bcrypt_cost: 10,
             passwords: Arc::default(),
             serves_json: true,

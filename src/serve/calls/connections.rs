@@ -21,6 +21,8 @@ pub struct Client {
     /// Whether the client has connected to a loopback address or a Unix socket.
     pub is_on_loopback: bool,
     pub has_tls: bool,
+    /// Whether the client has sent a certificate of a trusted CA.
+    pub has_certificate: bool,
     /// Name in the verified certificate of the client, if that counts as a user.
     pub common_name: Option<Arc<str>>,
 }

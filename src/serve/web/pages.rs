@@ -40,6 +40,7 @@ static RECORDINGS: Pool = Pool::with_own_cpu("recordings", OwnCpu::Avoided);
 pub(crate) struct PageRequest<'a> {
     /// Address of the client.
     pub(crate) address: Option<SocketAddr>,
+    pub(crate) has_certificate: bool,
     /// HTTP method.
     pub(crate) verb: &'a str,
     pub(crate) path: &'a str,
@@ -56,6 +57,17 @@ pub(crate) struct PageRequest<'a> {
     pub(crate) content_type: &'a str,
     /// Set if the request has its connection to itself, and each piece of a stream becomes a chunk.
     pub(crate) is_http1: bool,
+}
+
+impl PageRequest<'_> {
+    /// Returns the client of a call through the JSON gateway, where a certificate names no user.
+    pub(crate) fn client(&self) -> Client {
+        Client {
+            address: self.address,
+            has_certificate: self.has_certificate,
+            ..Client::default()
+        }
+    }
 }
 
 /// Response to a request for a page.
@@ -77,6 +89,7 @@ pub(crate) struct Pages {
     offer: Offer,
     address: Option<SocketAddr>,
     is_on_loopback: bool,
+    pub(crate) has_certificate: bool,
     /// User in the certificate of the client.
     common_name: Option<Arc<str>>,
     shard: ShardClient,
@@ -88,6 +101,7 @@ impl Pages {
             offer: client.offer,
             address: client.address,
             is_on_loopback: client.is_on_loopback,
+            has_certificate: client.has_certificate,
             common_name: client.common_name.clone(),
             shard: ShardClient::new(Rc::clone(&edge), Caller::Member),
             edge,

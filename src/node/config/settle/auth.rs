@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::Checker;
+use super::tls::OPTIONAL;
 use crate::config::sources::no_effect;
 use crate::config::{AuthSettings, JwtSettings, Kind, Notice, Value};
 
@@ -40,6 +41,7 @@ impl Checker<'_> {
                 seconds => Duration::from_secs(seconds),
             },
             certificates_name_users: self.settings.bool("client-cert-auth"),
+            has_optional_certificates: self.settings.bool(OPTIONAL),
             root_password_file: self.path("root-password-file"),
             initial_root_password_file: self.initial_root_password_file(),
         }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use kontiki_host::tls::ClientFiles;
 
+use super::tls::OPTIONAL;
 use super::{Checker, list};
 use crate::config::{ConfigError, MigrationSettings, Url, Urls};
 
@@ -33,7 +34,9 @@ impl Checker<'_> {
         if self.key_pair(CERT, KEY).is_some() && (certs.len() != keys.len() || certs.is_empty()) {
             self.out_of_range(KEY, &format!("one file for each file of --{CERT}"));
         }
-        if !certs.is_empty() {
+        if !certs.is_empty() && settings.bool(OPTIONAL) {
+            self.refuse(ConfigError::OptionalOpensSource(settings.given(CERT)));
+        } else if !certs.is_empty() {
             self.require_certificates(own);
         }
         let pairs = certs.into_iter().zip(keys);

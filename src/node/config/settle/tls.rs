@@ -12,6 +12,7 @@ use crate::config::{ListenUrl, Notice, TlsSettings, Url, Urls};
 
 /// Longest validity of a self-signed certificate.
 const YEARS_MAX: u64 = 1_000;
+pub(super) const OPTIONAL: &str = "client-cert-optional";
 
 /// Flags for the TLS of one port.
 struct TlsFlags {
@@ -68,7 +69,11 @@ impl Checker<'_> {
             (_, http) if http.iter().any(ListenUrl::is_secure) => "listen-client-http-urls",
             _ => "listen-metrics-urls",
         };
-        self.tls(
+        let is_optional = self.settings.bool(OPTIONAL);
+        if is_optional && self.path(CLIENT_TLS.trusted_ca_file).is_none() {
+            self.needs(OPTIONAL, CLIENT_TLS.trusted_ca_file);
+        }
+        let mut tls = self.tls(
             &TlsFlags {
                 urls: flag,
                 ..CLIENT_TLS
@@ -76,7 +81,9 @@ impl Checker<'_> {
             &listened,
             &urls.advertise_client,
             &data_dir.join("fixtures/client"),
-        )
+        )?;
+        tls.has_optional_certificates = is_optional;
+        Some(tls)
     }
 
     pub(super) fn peer_tls(&mut self, urls: &Urls, data_dir: &Path) -> Option<TlsSettings> {
@@ -202,6 +209,7 @@ impl Checker<'_> {
             trusted_ca_file,
             trusts_system,
             verifies_clients,
+            has_optional_certificates: false,
             crl_file,
             allowed_hostnames,
             allowed_common_names: Vec::new(),

@@ -2,6 +2,8 @@
 //!
 //! A request is kept until its response begins. It is sent again only if it had no effect, or may be repeated.
 
+mod guard;
+
 use bytes::Bytes;
 use kontiki_client::ResponseFields;
 use kontiki_engine::base::Instant;
@@ -12,6 +14,7 @@ use kontiki_etcd::api::status::{self, Code, Status};
 use kontiki_http2::{Event, Reason};
 use slab::Slab;
 
+use self::guard::Guard;
 use super::link::Link;
 use super::route::is_only_authorized;
 use super::source::PassedStream;
@@ -66,6 +69,8 @@ pub(super) struct Call {
     /// Set while the response to a change of users or roles waits at the gate. The alarm does not stop such changes, so
     /// the copy is known to get only those that are complete before calls are held.
     is_unconfirmed: bool,
+    /// Set if the client has no certificate, and certificates are optional.
+    guard: Option<Box<Guard>>,
 }
 
 /// A *position* counts the parts of a request: one for its head, one for each byte, and one for its end.
@@ -90,6 +95,8 @@ struct Response {
     has_begun: bool,
     /// Size of the part that the client is getting.
     taken_bytes: usize,
+    /// Size of all parts so far.
+    taken_total: u64,
     /// Messages that have ended in `bytes`.
     message_count: usize,
     bytes: Vec<u8>,
@@ -121,6 +128,7 @@ impl Call {
             refusals: 0,
             alarm_count: 0,
             is_unconfirmed: false,
+            guard: None,
         }
     }
 
@@ -232,6 +240,9 @@ impl Call {
             (self.upstream, self.is_masked) = (Some((key, stream)), is_masked);
             let is_counted = self.head.method.shape() == Shape::BothStreams;
             self.counted = is_counted.then(PassedStream::new);
+            if let Some(guard) = &mut self.guard {
+                guard.begin_at(key);
+            }
         }
         self.upstream.is_some()
     }
@@ -241,9 +252,11 @@ impl Call {
         let Some((key, stream)) = self.upstream.filter(|_| !self.request.has_sent_end) else {
             return false;
         };
-        let position = self.position();
+        let (position, passed) = (self.position(), self.sendable_position());
+        if passed == 0 {
+            return false;
+        }
         let (link, request) = (&mut links[key], &mut self.request);
-        let passed = request.passed;
         let size = request
             .bytes
             .len()
@@ -336,6 +349,7 @@ impl Call {
         if let Some((key, stream)) = self.upstream.take() {
             links[key].connection.reset(stream, Reason::CANCEL);
         }
+        self.cancel_guard(links);
     }
 
     fn end_with(&mut self, status: Status) {
@@ -359,6 +373,7 @@ impl Call {
         if self.upstream.take_if(|(key, _)| *key == link).is_some() {
             self.end_with(status.clone());
         }
+        self.lose_guard(link, status);
     }
 
     /// Fails the call after its present message. A client takes a part of a message for a broken server.
@@ -401,7 +416,8 @@ impl Call {
         let response = &self.response;
         let is_ready = match self.head.method.changes_users() {
             true => response.end.is_some() && !self.is_unconfirmed,
-            false => response.end.is_some() || !response.bytes.is_empty(),
+            false if response.bytes.is_empty() => response.end.is_some(),
+            false => response.bytes.len() > self.unchecked_bytes(),
         };
         response.taken_bytes == 0 && (is_ready || self.is_returned)
     }
@@ -417,11 +433,13 @@ impl Call {
         }
         let is_authorized = is_only_authorized(self.head.method)
             && self.status().is_some_and(|status| status.code == Code::Ok);
+        self.response.taken_bytes = self.response.bytes.len() - self.unchecked_bytes();
         let response = &mut self.response;
-        response.taken_bytes = response.bytes.len();
+        response.taken_total += response.taken_bytes as u64;
         let output = match &response.end {
             _ if response.taken_bytes > 0 => {
-                Output::Part(std::mem::take(&mut response.bytes).into())
+                let rest = response.bytes.split_off(response.taken_bytes);
+                Output::Part(std::mem::replace(&mut response.bytes, rest).into())
             }
             Some(status) if !is_authorized => Output::End(status.clone()),
             _ => Output::Returned {

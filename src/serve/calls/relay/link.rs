@@ -25,6 +25,7 @@ use super::{MigrationSource, probe};
 use crate::calls::connections::Admission;
 use crate::calls::edge::Edge;
 use crate::limits::{EDGE_OUTPUT_BYTES_MAX, EDGE_STREAM_TURN_BYTES};
+use crate::wire::grpc::{self, Token};
 use crate::wire::{Liveness, Wire, time};
 
 /// Bytes of one response that may wait for the client.
@@ -170,6 +171,17 @@ impl Link {
         };
         let is_ready = self.connection.is_ready();
         is_ready.then(|| self.connection.open(&head, false, 0))?
+    }
+
+    /// Opens a stream for a read of this member, with a client's token or with none. `id` is that of the client's call.
+    pub(super) fn open_read(&mut self, token: Option<&Token>, id: u32) -> Option<u32> {
+        let mut fields = route::own_fields(Method::Range, &self.url);
+        fields.extend(token.map(|token| grpc::field("token", &*token.text, false)));
+        let head = Head {
+            fields: &fields,
+            number: None,
+        };
+        self.connection.open(&head, false, id.into())
     }
 
     /// Returns the bytes of a request that a stream may send now.

@@ -103,6 +103,9 @@ impl Relay {
 
     pub(super) fn open(&mut self, slot: u32, head: Head, fields: &RequestFields, now: Instant) {
         let mut call = Call::new(head, fields, now);
+        if self.edge.config.has_optional_certificates && !self.client.has_certificate {
+            call.require_login();
+        }
         if !self.try_hold(call.request_bytes()) {
             call.fail(status::TOO_MANY_REQUESTS, &mut self.links);
         }
@@ -201,6 +204,7 @@ impl Relay {
             .set(self.calls.values().map(Call::request_bytes).sum());
         self.responses
             .set(self.calls.values().map(Call::response_bytes).sum());
+        progressed |= self.drop_unchecked();
         progressed |= self.exchange(cx);
         self.set_timer(cx);
         let ready = self.calls.iter().filter(|(_, call)| call.has_output());
@@ -286,6 +290,7 @@ impl Relay {
                     false => waits_for_source = true,
                 }
             }
+            progressed |= call.run_guard(id, &mut self.links);
             progressed |= call.send_request(&mut self.links);
             call.free_sent(self.edge.message_size_bytes_max());
         }
@@ -296,6 +301,19 @@ impl Relay {
             progressed = true;
         }
         progressed
+    }
+
+    /// Fails the calls whose responses wait for a check of authentication, if only they keep its result from being read.
+    fn drop_unchecked(&mut self) -> bool {
+        let is_waiting = |call: &Call| call.response_bytes() == call.unchecked_bytes();
+        let is_stuck = self.is_full() && self.calls.values().all(is_waiting);
+        for call in self.calls.values_mut() {
+            if is_stuck && call.unchecked_bytes() > 0 {
+                let status = unavailable("no memory for the responses of the migration's source");
+                call.fail(status, &mut self.links);
+            }
+        }
+        is_stuck
     }
 
     /// Connects to the next URL. If all have failed, fails the calls that wait.
@@ -369,12 +387,11 @@ impl Relay {
         for (key, link) in &mut self.links {
             let mut is_unavailable = false;
             let exchanged = link.exchange(cx, self.now, may_read, |id, stream, event| {
-                if let Some(call) = self
-                    .calls
-                    .get_mut(&id)
-                    .filter(|call| call.is_at(key, stream))
-                {
-                    is_unavailable |= call.take_response(event);
+                if let Some(call) = self.calls.get_mut(&id) {
+                    is_unavailable |= match call.is_at(key, stream) {
+                        true => call.take_response(event),
+                        false => call.take_check(key, stream, event),
+                    };
                 }
             });
             // The name may have other members.

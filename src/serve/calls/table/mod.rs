@@ -274,9 +274,12 @@ impl<S: Sink> Calls<S> {
         let caller = match head.method {
             // Clients send their old token when they ask for a new one.
             Method::Authenticate => Caller::Anonymous,
-            _ => self
-                .edge
-                .caller(fields.token.as_ref(), self.client.common_name.as_ref()),
+            _ => {
+                let caller = self
+                    .edge
+                    .caller(fields.token.as_ref(), self.client.common_name.as_ref());
+                self.edge.certify(caller, self.client.has_certificate)
+            }
         };
         let (token, token_bytes) = match (head.method, &fields.token) {
             (Method::Watch, Some(token)) => (Some(token.clone()), token.size_bytes()),

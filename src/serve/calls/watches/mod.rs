@@ -41,7 +41,7 @@ use kontiki_engine::shard::watch::{Delivery, State, WatchCursor};
 use kontiki_etcd::api::method::Method;
 use kontiki_etcd::api::pb::etcdserverpb as pb;
 use kontiki_etcd::api::pb::etcdserverpb::watch_request::RequestUnion;
-use kontiki_etcd::api::status::Status;
+use kontiki_etcd::api::status::{Code, Status};
 use kontiki_etcd::api::watch::{self, WatchRefusal};
 
 use self::backlog::Backlog;
@@ -67,6 +67,9 @@ use kontiki_replica::driver::router::{Doorbell, Router, Session};
 
 /// Time that a question of a watch may take. There is always an answer before.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(60);
+/// End of a stream that a client may open again, because the leader may soon enable authentication.
+const LOGIN_ENDED: &str =
+    "kontiki: authentication is off, so only clients with a certificate have access";
 
 /// Streams of a connection that have something to send.
 #[derive(Default)]
@@ -513,7 +516,9 @@ impl Watches {
             return hub.advance_progress(edge, question);
         }
         let watch = hub.watches.get(&question);
-        let needs_users = watch.is_some_and(|watch| watch.users.is_some());
+        let stream = watch.and_then(|watch| hub.streams.get(&watch.stream));
+        let needs_login = stream.is_some_and(|stream| stream.needs_login(edge));
+        let needs_users = needs_login || watch.is_some_and(|watch| watch.users.is_some());
         let changes = match answer.result {
             Ok(Response::Changes(changes)) if needs_users && changes.auth.is_none() => {
                 return hub.refused.push(question);
@@ -539,7 +544,16 @@ impl Watches {
         if is_new {
             self.begin(edge, hub, question, &changes, answer.header.revision);
         } else if let Some(stream) = hub.watches.get(&question).map(|watch| watch.stream) {
-            if hub.admits(edge, question, &changes, reserved_bytes)
+            if needs_login
+                && !changes
+                    .auth
+                    .as_ref()
+                    .is_some_and(|table| table.is_enabled())
+            {
+                if let Some(stream) = hub.streams.get_mut(&stream) {
+                    stream.abort(Status::new(Code::Unavailable, LOGIN_ENDED.into()));
+                }
+            } else if hub.admits(edge, question, &changes, reserved_bytes)
                 && self.send_users(edge, hub, question, &changes)
             {
                 self.take_changes(edge, hub, question, &changes, answer.header.revision);

@@ -236,6 +236,7 @@ impl Watches {
         let source = &hub.sources[watch.shard.place()];
         if lacks_previous
             || watch.lacks_users(batch.auth_version)
+            || !batch.is_auth_enabled && stream.needs_login(edge)
             || stream.is_full(edge)
             || !has_room(encoded.choose(&watch.wanted, places))
         {

@@ -102,6 +102,11 @@ impl Stream {
         }
     }
 
+    /// Returns whether the client may get events only while authentication is on.
+    pub(super) fn needs_login(&self, edge: &Edge) -> bool {
+        edge.config.has_optional_certificates && self.caller.needs_login()
+    }
+
     /// Drops the unread responses, and ends the stream.
     pub(super) fn abort(&mut self, status: Status) {
         self.unread.clear();

@@ -316,7 +316,7 @@ impl Observer {
         source.user = source.user.or_else(|| match caller {
             Caller::User(user) => Some(User::named(Arc::clone(&user.name))),
             Caller::Token(token) => Some(self.user_of(*token)),
-            Caller::Anonymous | Caller::Member | Caller::BadToken => None,
+            Caller::Anonymous | Caller::Admitted | Caller::Member | Caller::BadToken => None,
         });
         source
     }

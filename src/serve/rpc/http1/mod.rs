@@ -17,7 +17,6 @@ use std::cell::{Cell, RefCell};
 use std::error::Error;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
-use std::net::SocketAddr;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Poll, ready};
@@ -337,7 +336,7 @@ impl Service {
         }
         let mut reply = self
             .pages
-            .answer(&page_request(&head, self.client.address), kept)
+            .answer(&page_request(&head, &self.client), kept)
             .await;
         let is_stream = |pieces: &mut Pieces| pieces.may_last && head.method != Method::HEAD;
         let mut response = match reply.pieces.take_if(is_stream) {
@@ -373,7 +372,7 @@ impl Service {
         head: &http::request::Parts,
         serving: Serving,
     ) -> Result<http::Response<ResponseBody>, Refusal> {
-        let (request, config) = (page_request(head, self.client.address), &self.edge.config);
+        let (request, config) = (page_request(head, &self.client), &self.edge.config);
         let accepted = match self.pages.rejection(&request) {
             Some(page) => Err(page),
             None => upgrade::accept(head, &request, &config.origins),
@@ -407,7 +406,7 @@ impl Service {
     }
 }
 
-fn page_request(head: &http::request::Parts, address: Option<SocketAddr>) -> PageRequest<'_> {
+fn page_request<'a>(head: &'a http::request::Parts, client: &Client) -> PageRequest<'a> {
     let header = |name: &str| {
         let value = head.headers.get(name);
         value.and_then(|value| value.to_str().ok())
@@ -415,7 +414,8 @@ fn page_request(head: &http::request::Parts, address: Option<SocketAddr>) -> Pag
     // The target counts before the header when it names a host itself.
     let authority = head.uri.authority().map(http::uri::Authority::as_str);
     PageRequest {
-        address,
+        address: client.address,
+        has_certificate: client.has_certificate,
         verb: head.method.as_str(),
         path: head.uri.path(),
         query: head.uri.query(),

@@ -66,7 +66,7 @@ pub(super) fn accept(
         headers.insert(header::SEC_WEBSOCKET_PROTOCOL, bearer);
     }
     let call = WebSocketCall {
-        address: request.address,
+        client: request.client(),
         path: request.path.to_owned(),
         token: token.map(str::to_owned),
         needs_leader: request.needs_leader,

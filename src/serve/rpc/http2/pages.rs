@@ -326,6 +326,7 @@ async fn answer(
     };
     let request = PageRequest {
         address,
+        has_certificate: pages.has_certificate,
         verb: &fields.verb,
         path,
         query,

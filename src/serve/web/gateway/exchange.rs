@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::mem::take;
-use std::net::SocketAddr;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -85,7 +84,7 @@ impl Exchange {
     pub(super) fn open(
         edge: &Rc<Edge>,
         method: Method,
-        address: Option<SocketAddr>,
+        client: Client,
         token: Option<&str>,
         needs_leader: bool,
         has_own_connection: bool,
@@ -99,10 +98,7 @@ impl Exchange {
         if !is_quiet {
             edge.try_hold(&call, GATEWAY_CALL_BYTES).then_some(())?;
         }
-        let client = Client {
-            address,
-            ..Client::default()
-        };
+        let address = client.address;
         let mut calls = Calls::new(Rc::clone(edge), client, Buffer::default(), edge.clock.now());
         let head = grpc::Head {
             method,

@@ -161,7 +161,7 @@ async fn open(
     let mut exchange = Exchange::open(
         edge,
         method,
-        request.address,
+        request.client(),
         request.token,
         request.needs_leader,
         request.is_http1,

@@ -1,7 +1,6 @@
 //! One call of the gateway over a WebSocket: each message of the client is a request, and each response a text message.
 
 use std::future::{pending, poll_fn};
-use std::net::SocketAddr;
 use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
@@ -17,7 +16,7 @@ use super::socket::{End, Socket};
 use super::{find_method, next_text, requests};
 use crate::budget::Share;
 use crate::budget::fairness::Groups;
-use crate::calls::connections::Admission;
+use crate::calls::connections::{Admission, Client};
 use crate::calls::edge::Edge;
 use crate::limits::EDGE_HTTP1_IDLE_MS_MAX;
 use crate::wire::Wire;
@@ -27,7 +26,7 @@ const STOP_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Call that the upgrade of a connection has named.
 pub(crate) struct WebSocketCall {
-    pub(crate) address: Option<SocketAddr>,
+    pub(crate) client: Client,
     pub(crate) path: String,
     pub(crate) token: Option<String>,
     pub(crate) needs_leader: bool,
@@ -41,7 +40,7 @@ impl WebSocketCall {
         admission: &Admission,
         wire: &mut Wire<IO>,
     ) {
-        let groups = Groups::of(self.address, None);
+        let groups = Groups::of(self.client.address, None);
         let held = edge.budget.hold(Share::Calls).of(groups);
         let mut socket = Socket::new(edge, wire, held);
         let served = async {
@@ -73,7 +72,7 @@ impl WebSocketCall {
         let mut exchange = Exchange::open(
             edge,
             method,
-            self.address,
+            self.client.clone(),
             self.token.take().as_deref(),
             self.needs_leader,
             true,

@@ -9,7 +9,6 @@ mod login;
 use std::rc::Rc;
 use std::sync::{Arc, Once};
 
-use kontiki_engine::shard::event::Caller;
 use kontiki_etcd::api::v2::{self, Failure};
 
 use super::gateway::RequestBody;
@@ -60,7 +59,7 @@ pub(super) async fn answer(
     };
     // A browser sends its certificate along with the request of any page.
     let common_name = common_name.filter(|_| request.origin.is_none());
-    let caller: Caller = edge.caller(None, common_name);
+    let caller = edge.certify(edge.caller(None, common_name), request.has_certificate);
     let route = ROUTES
         .into_iter()
         .find(|route| path.starts_with(route.as_bytes()));

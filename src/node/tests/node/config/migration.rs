@@ -31,6 +31,11 @@ fn rejects_ports_that_open_the_source() {
             "{flag}: {text}"
         );
     }
+    let text = errors(&format!("{lending} --client-cert-optional"), &[], None).to_string();
+    assert!(
+        text.starts_with("client certificates are optional"),
+        "{text}"
+    );
     run(&format!(
         "{lending} --listen-metrics-urls=http://0.0.0.0:2 --listen-client-http-urls=unix:///socket"
     ));

@@ -105,6 +105,7 @@ fn tls(home: &Path) -> Arc<Tls> {
         crl_file: None,
         allowed_hostnames: Vec::new(),
         allowed_common_names: Vec::new(),
+        has_optional_certificates: false,
         checks_hosts: false,
         self_signed: None,
         version_min: TlsVersion::Tls12,
