@@ -231,7 +231,7 @@ fn paths(directory: &Path, name: &str) -> [PathBuf; 2] {
     ["crt", "key"].map(|end| directory.join(name).with_extension(end))
 }
 
-fn blocks(pem: &str) -> Vec<Pem> {
+pub(super) fn blocks(pem: &str) -> Vec<Pem> {
     Pem::iter_from_buffer(pem.as_bytes())
         .map_while(Result::ok)
         .collect()
@@ -245,24 +245,22 @@ fn certificate_for<'a>(blocks: &'a [Pem], key: &KeyPair) -> Option<X509Certifica
 }
 
 /// Returns `first` and its issuers among `blocks` as PEM, without a root.
-fn chain_of(first: &X509Certificate, blocks: &[Pem]) -> String {
+pub(super) fn chain_of(first: &X509Certificate, blocks: &[Pem]) -> String {
     let all = Vec::from_iter(blocks.iter().filter_map(|block| block.parse_x509().ok()));
     let path = std::iter::successors(Some(first), |last| {
         all.iter().find(|next| next.subject() == last.issuer())
     });
-    let mut chain = String::new();
     // Two authorities may have signed each other.
-    for link in path
-        .take(all.len())
+    path.take(all.len())
         .take_while(|link| link.subject() != link.issuer())
-    {
-        chain += "-----BEGIN CERTIFICATE-----\n";
-        for line in link.as_raw().chunks(PEM_LINE_BYTES) {
-            chain += &(BASE64_STANDARD.encode(line) + "\n");
-        }
-        chain += "-----END CERTIFICATE-----\n";
-    }
-    chain
+        .map(|link| pem_block("CERTIFICATE", link.as_raw()))
+        .collect()
+}
+
+pub(super) fn pem_block(label: &str, der: &[u8]) -> String {
+    let lines = der.chunks(PEM_LINE_BYTES);
+    let lines = String::from_iter(lines.map(|line| BASE64_STANDARD.encode(line) + "\n"));
+    format!("-----BEGIN {label}-----\n{lines}-----END {label}-----\n")
 }
 
 /// Returns an issuer whose certificates name `certificate` byte for byte, as verifiers require.

@@ -3,6 +3,7 @@
 set -eu
 cd "$STATE_DIRECTORY"
 export ETCDCTL_ENDPOINTS="$1" ETCDCTL_CACERT=/etc/kontiki/ca.crt ETCDCTL_CERT=/etc/kontiki/backup.pem ETCDCTL_KEY=/etc/kontiki/backup.pem
+if [ -e /etc/kontiki/server-ca.crt ]; then ETCDCTL_CACERT=/etc/kontiki/server-ca.crt; fi
 
 # An interrupted script of 0.5.0 leaves a whole snapshot here.
 rm -rf incomplete incomplete.part

@@ -9,11 +9,12 @@ use kontiki_host::tls::ClientFiles;
 use rcgen::ExtendedKeyUsagePurpose::{self, ClientAuth, ServerAuth};
 use rcgen::{CertificateParams, SanType};
 
-use super::authority::{Authority, CERTIFICATE_DAYS, Mode, subject};
+use super::authority::{Authority, CERTIFICATE_DAYS, Mode, store, subject};
 use super::error::Error;
 use super::files::digest;
-use super::inventory::Host;
+use super::inventory::{Host, Inventory};
 use super::rotation::{self, Stage};
+use super::servers::read_certificates;
 
 /// Hosts that a client of a TCP gateway dials. Only the certificates of the client port have them.
 pub(super) const LOOPBACK_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
@@ -98,11 +99,35 @@ impl Certificates {
         })
     }
 
+    /// Lets a client verify all members, also those with a certificate of the inventory's `server-ca`.
+    pub(super) fn trust_servers(
+        &self,
+        inventory: &Inventory,
+        mut client: ClientFiles,
+    ) -> Result<ClientFiles, Error> {
+        if let Some(server_ca) = &inventory.server_ca {
+            let path = client.ca_file.insert(self.directory.join("all-cas.crt"));
+            if self.mode == Mode::Store {
+                store(path, self.with_own_ca(&read_certificates(server_ca)?))?;
+            }
+        }
+        Ok(client)
+    }
+
+    /// Returns all CAs that may have issued the certificate of a client port.
+    pub(super) fn with_own_ca(&self, server_ca: &str) -> String {
+        format!("{server_ca}{}", self.clients.pem)
+    }
+
     /// Includes the chain, for clients that trust only the root of an intermediate authority.
     pub(super) fn server(&self, host: &Host) -> Result<String, Error> {
         let (path, mut subject) = (self.path(host, "server"), host_subject(host, &[ServerAuth]));
-        let loopback = CertificateParams::new(LOOPBACK_HOSTS.map(String::from))?;
-        subject.subject_alt_names.extend(loopback.subject_alt_names);
+        let names = LOOPBACK_HOSTS
+            .map(String::from)
+            .into_iter()
+            .chain(host.names.clone());
+        let more = CertificateParams::new(Vec::from_iter(names))?;
+        subject.subject_alt_names.extend(more.subject_alt_names);
         Ok(self.clients.issue(&path, subject, self.mode)? + &self.clients.chain)
     }
 
@@ -153,7 +178,7 @@ mod tests {
     use rustls::pki_types::{CertificateDer, UnixTime};
     use rustls::server::WebPkiClientVerifier;
 
-    use super::super::authority::{Flaw, RENEWAL_DAYS, read, store};
+    use super::super::authority::{Flaw, RENEWAL_DAYS, read};
     use super::*;
 
     fn accepts(trusted: &str, pem: &str) -> bool {

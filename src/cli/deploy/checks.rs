@@ -8,11 +8,12 @@ use kontiki_etcd::api::pb::kontiki::timeout_policy::Kind as Policy;
 use kontiki_node::config::{Kind, Value, flags};
 
 use super::error::Error;
-use super::files::DROP_IN_PATH;
+use super::files::{BACKUP_PROCESS_PATH, DROP_IN_PATH};
 use super::inventory::{Host, Inventory};
 use super::outputs;
 use super::plan::Facts;
 use super::report::{Report, unit_settings};
+use super::setting_files::{self, COPY_PREFIX};
 
 const QUOTA: &str = "quota-backend-bytes";
 const ELECTION: &str = "election-timeout";
@@ -215,32 +216,44 @@ pub(super) fn same_cluster<'a>(
     }
 }
 
-/// Returns the calls of `host.sh` that check the files which settings name, unless the member has started with them.
+/// Returns the calls of `host.sh` that check the files and names in settings, unless the host has started with them.
 pub(super) fn file_calls(inventory: &Inventory, host: &Host, report: &Report) -> String {
-    let old = unit_settings(&report.text(DROP_IN_PATH));
-    let jwt = inventory.config(host).auth.jwt;
-    let keys = jwt
-        .iter()
-        .flat_map(|jwt| [&jwt.private_key, &jwt.public_key]);
-    let keys = Vec::from_iter(keys.filter_map(|key| key.as_ref()?.to_str()));
+    let old = unit_settings(&(report.text(BACKUP_PROCESS_PATH) + &report.text(DROP_IN_PATH)));
+    let is_new = |name: &str, value: &String| old.get(name) != Some(value) || report.has("changed");
+    let continuous = inventory.continuous_backup_on(host);
+    let mut settings = inventory.settings_of(host);
+    settings.extend(
+        continuous
+            .into_iter()
+            .flat_map(|backup| backup.settings.clone()),
+    );
     let mut calls = String::new();
-    for (name, value) in inventory.settings_of(host) {
-        let (access, paths) = match name.as_str() {
-            _ if old.get(&name) == Some(&value) && !report.has("changed") => continue,
-            "auth-token" => ("read", keys.clone()),
-            "audit-log" => ("write", vec![value.as_str()]),
+    for (name, value) in settings.iter().filter(|(name, value)| is_new(name, value)) {
+        let read = setting_files::locate(name, value).1;
+        let (access, paths): (_, Vec<&str>) = match name.as_str() {
+            "audit-log" => ("write", vec![value]),
             "log-outputs" => ("write", value.split(',').map(str::trim).collect()),
-            "migrate-cert-file" | "migrate-key-file" => {
-                ("read", value.split(',').map(str::trim).collect())
-            }
-            _ if name.ends_with("-file") => ("read", vec![value.as_str()]),
-            _ => continue,
+            _ => ("read", read.iter().map(|file| &*file.host_path).collect()),
         };
         for path in paths {
-            if !path.is_empty() && !path.starts_with("/dev/") && !LOG_STREAMS.contains(&path) {
+            let is_exempt = ["/dev/", COPY_PREFIX]
+                .iter()
+                .any(|start| path.starts_with(start));
+            if !path.is_empty() && !is_exempt && !LOG_STREAMS.contains(&path) {
                 calls += &format!("check_{access} {name} {}\n", quote(path));
             }
         }
+    }
+    // Backups dial their own member as any client does.
+    if let Some(name) = host
+        .own_name
+        .as_ref()
+        .filter(|_| inventory.server_ca.is_some())
+        && (inventory.backup.is_some() || continuous.is_some())
+        && (is_new("advertise-client-urls", &host.advertised_url())
+            || !report.digests().contains_key("/etc/kontiki/backup.pem"))
+    {
+        calls += &format!("check_lookup {} {}\n", quote(name), host.address);
     }
     calls
 }

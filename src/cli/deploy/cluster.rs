@@ -1,5 +1,8 @@
 //! Calls to the deployed cluster. Each change first reads the members, so a retry after a lost response does no harm.
 
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use kontiki_client::metrics::Metrics;
@@ -22,6 +25,7 @@ use super::inventory::{Host, Inventory};
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// Time after which the lease of an interrupted health check expires.
 const PROBE_TTL_SECONDS: i64 = 30;
+const UNPOISONED: &str = "no thread panics with the routes";
 
 pub(super) enum Writes {
     Commit,
@@ -38,6 +42,8 @@ pub(super) enum Writes {
 pub(super) struct Cluster<'a> {
     inventory: &'a Inventory,
     access: ClientAccess,
+    /// URL and files for each host, by its name. They depend on its present certificate.
+    routes: Mutex<BTreeMap<String, (Url, ClientAccess)>>,
     /// Time after which retries end.
     pub(super) patience: Duration,
 }
@@ -61,8 +67,20 @@ impl<'a> Cluster<'a> {
         Cluster {
             inventory,
             access,
+            routes: Mutex::default(),
             patience,
         }
+    }
+
+    /// Sets the URL of a member, and its CAs if they are not those of this deployment.
+    pub(super) fn dial(&self, host: &Host, url: &str, ca_file: Option<&Path>) {
+        let mut access = self.access.clone();
+        access.files.ca_file = ca_file.map(Path::to_owned).or(access.files.ca_file);
+        let url = Url::parse(url).expect("the member's flags have this URL");
+        self.routes
+            .lock()
+            .expect(UNPOISONED)
+            .insert(host.name.clone(), (url, access));
     }
 
     /// Makes a linearizable read. It succeeds if the member votes, reaches a majority, and has caught up.
@@ -79,7 +97,14 @@ impl<'a> Cluster<'a> {
     }
 
     fn client(&self, host: &Host) -> Result<Client, ClientError> {
-        Ok(Client::without_retries(&url_of(host), &self.access)?)
+        let route = self
+            .routes
+            .lock()
+            .expect(UNPOISONED)
+            .get(&host.name)
+            .cloned();
+        let (url, access) = route.expect("a survey precedes each call");
+        Ok(Client::without_retries(&url, &access)?)
     }
 
     pub(super) fn status(&self, host: &Host) -> Result<pb::StatusResponse, ClientError> {
@@ -313,8 +338,4 @@ fn idle_write() -> pb::TxnRequest {
         }],
         ..Default::default()
     }
-}
-
-fn url_of(host: &Host) -> Url {
-    Url::parse(&host.client_url()).expect("the check of the inventory has parsed it")
 }

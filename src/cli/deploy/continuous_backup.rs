@@ -7,7 +7,9 @@ use clap::Args as _;
 use kontiki_client::shell::join;
 use serde::Deserialize;
 
-use super::inventory::{Fault, Inventory, READ_ONLY_PATHS, check_line, check_name};
+use super::files::{CA_PATH, SERVER_CA_PATH};
+use super::inventory::{Fault, Host, Inventory, READ_ONLY_PATHS, check_line, check_name};
+use super::setting_files;
 use crate::backup::archive::{BucketError, locate};
 
 /// Path of the S3 credentials on the host.
@@ -29,13 +31,16 @@ pub(super) struct ContinuousBackup {
     pub(super) credentials: Option<PathBuf>,
     /// Flags of `kontiki backup`, by their names without dashes in front.
     #[serde(default, deserialize_with = "super::inventory::or_empty")]
-    settings: BTreeMap<String, String>,
+    pub(super) settings: BTreeMap<String, String>,
 }
 
 impl ContinuousBackup {
     /// Returns the arguments of the program. They name all members, so that the backup process can fail over.
     pub(super) fn arguments(&self, inventory: &Inventory) -> Vec<String> {
         let mut settings = self.settings.clone();
+        for (name, value) in &mut settings {
+            *value = setting_files::locate(name, value).0;
+        }
         settings.extend(self.fixed_settings(inventory));
         let flags = settings
             .iter()
@@ -118,11 +123,17 @@ impl ContinuousBackup {
     }
 
     fn fixed_settings(&self, inventory: &Inventory) -> BTreeMap<String, String> {
-        let urls: Vec<String> = inventory.members().map(|host| host.client_url()).collect();
+        let urls: Vec<String> = inventory.members().map(Host::advertised_url).collect();
         let credentials = self.credentials.as_ref();
         [
             ("endpoints", urls.join(",").as_str()),
-            ("cacert", "/etc/kontiki/ca.crt"),
+            (
+                "cacert",
+                inventory
+                    .server_ca
+                    .as_ref()
+                    .map_or(CA_PATH, |_| SERVER_CA_PATH),
+            ),
             ("cert", "/etc/kontiki/backup.pem"),
             ("key", "/etc/kontiki/backup.pem"),
         ]

@@ -11,14 +11,12 @@ const DATA_DISK: &str = "/var/lib/kontiki";
 
 pub(super) fn json(inventory: &Inventory, operator: &ClientFiles) -> Value {
     let member = |host: &Host| {
-        let flag = quote(&format!(
-            "\"--advertise-client-urls={}\"",
-            host.client_url()
-        ));
+        let flag = quote(&format!("\"--listen-client-urls={}\"", host.client_url()));
         json!({
             "name": host.name,
             "destination": host.destination(),
             "client_address": host.client_socket(),
+            "client_url": host.advertised_url(),
             "peer_address": host.peer_socket(),
             "disks": Vec::from_iter([DATA_DISK].into_iter().chain(host.log_disk.as_deref())),
             "check": format!("grep -qsF -e {flag} {DROP_IN_PATH}"),

@@ -9,7 +9,7 @@ use super::report::{Report, expiry, unit_settings};
 pub(super) fn between(
     report: &Report,
     package_digest: &str,
-    files: &[(&str, String)],
+    files: &[(impl AsRef<str>, impl AsRef<[u8]>)],
 ) -> Vec<String> {
     let mut lines = Vec::new();
     let installed = report.value("package").unwrap_or("unknown");
@@ -17,9 +17,10 @@ pub(super) fn between(
         lines.push(format!("package: {installed:.8} -> {package_digest:.8}"));
     }
     let mut found = report.digests();
-    for (path, text) in files {
+    for (path, contents) in files {
+        let (path, text) = (path.as_ref(), &String::from_utf8_lossy(contents.as_ref()));
         match found.remove(path) {
-            Some(old) if old == digest(text) => {}
+            Some(old) if old == digest(contents) => {}
             Some(_) => lines.extend(of_file(name_of(path), &report.text(path), text)),
             None => lines.push(format!("{}: added", name_of(path))),
         }

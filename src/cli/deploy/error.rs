@@ -1,6 +1,7 @@
 //! Reasons why a deployment stops, each with the next step for the operator.
 
 use std::io;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 
@@ -9,6 +10,7 @@ use kontiki_client::advice::findings::Finding;
 use kontiki_datadir::directory::DirectoryError;
 use kontiki_host::absence::Absence;
 use kontiki_host::permission;
+use kontiki_host::tls::TlsError;
 use kontiki_node::server::{RestoreError, SettingFileError};
 
 use super::authority::Flaw;
@@ -34,6 +36,24 @@ pub(crate) enum Error {
         "{0} must be UTF-8 text with a profile [default] that has aws_access_key_id and aws_secret_access_key"
     )]
     Credentials(PathBuf),
+    #[error(
+        "settings of {0}: {1}\nA relative path names a file beside the inventory; for a file of the host, use an absolute path"
+    )]
+    SettingFile(String, Box<Error>),
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    #[error(
+        "{0}: the certificate lacks {1}, which {2}; use one with that subjectAltName, or correct the inventory"
+    )]
+    MissingName(PathBuf, String, String),
+    #[error(
+        "on this machine, {0} must resolve to {1}, and to no other host of the inventory; correct DNS, /etc/hosts or `names`"
+    )]
+    Lookup(String, IpAddr),
+    #[error(
+        "the gateways would reject the new server certificate of {0}, because it has another CA or lacks the name that they dial. First deploy only the new `names`, and a `server-ca` with the old and the new CA. To accept their outage instead, take `clients` out for this run"
+    )]
+    GatewayTrust(String),
     #[error(transparent)]
     RootPassword(#[from] SettingFileError),
     #[error(

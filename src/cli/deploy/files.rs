@@ -1,10 +1,12 @@
 //! Contents of the files that a host gets.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use aws_lc_rs::digest::SHA256;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use kontiki_client::shell::quote;
 use kontiki_engine::base::limits::CONFIG_FILE_SIZE_BYTES_MAX;
 use kontiki_host::text::decode;
@@ -14,12 +16,22 @@ use super::certificates::Certificates;
 use super::continuous_backup::CREDENTIALS_PATH;
 use super::error::Error;
 use super::inventory::{Backup, Host, Inventory, LOG_LINK_PATH, ROOT_PASSWORD_PATH};
+use super::servers;
 use crate::backup::archive::default_profile;
 use crate::terminal::read_at_most;
 
 /// Path of the unit with the flags of the member.
 pub(super) const DROP_IN_PATH: &str = "/etc/systemd/system/kontiki.service.d/deploy.conf";
+pub(super) const BACKUP_PROCESS_PATH: &str = "/etc/systemd/system/kontiki-follower.service";
+/// Path of the CAs of clients.
+pub(super) const CA_PATH: &str = "/etc/kontiki/ca.crt";
+/// Path of the CAs by which backups verify members, if the inventory has a `server-ca`.
+pub(super) const SERVER_CA_PATH: &str = "/etc/kontiki/server-ca.crt";
+/// Path of the certificate and key of the client port.
+pub(super) const SERVER_PATH: &str = "/etc/kontiki/server.pem";
 const PACKAGE_SIZE_BYTES_MAX: u64 = 1 << 30;
+/// Size of a file that a setting names, such as a long revocation list.
+const SETTING_FILE_BYTES_MAX: u64 = 64 << 20;
 const DEBIAN_MAGIC: &[u8] = b"!<arch>\ndebian-binary";
 const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
 const BACKUP_SCRIPT: &str = concat!(include_str!("schedule.sh"), include_str!("backup.sh"));
@@ -32,6 +44,29 @@ pub(super) struct Credentials {
     pub(super) s3: Option<String>,
     /// Password of the user root.
     pub(super) root: Option<String>,
+    pub(super) server_ca: Option<String>,
+    /// Chain and key of each member with a `server-cert`, by its name.
+    pub(super) servers: BTreeMap<String, String>,
+    /// Files that settings name, by their paths on this machine.
+    pub(super) of_settings: BTreeMap<PathBuf, Vec<u8>>,
+}
+
+/// Returns the contents of [`SERVER_PATH`].
+pub(super) fn server(
+    certificates: &Certificates,
+    credentials: &Credentials,
+    host: &Host,
+) -> Result<String, Error> {
+    let issued = credentials.servers.get(&host.name).cloned();
+    issued.map_or_else(|| certificates.server(host), Ok)
+}
+
+/// Returns the call of `host.sh` that replaces a file.
+pub(super) fn put_call(path: &str, contents: &[u8]) -> String {
+    match str::from_utf8(contents) {
+        Ok(text) if !text.contains('\0') => format!("put {path} {}\n", quote(text)),
+        _ => format!("put_encoded {path} {}\n", BASE64_STANDARD.encode(contents)),
+    }
 }
 
 /// Returns paths and contents. `host.sh` lists the same paths.
@@ -42,9 +77,9 @@ pub(super) fn of_host(
     host: &Host,
 ) -> Result<Vec<(&'static str, String)>, Error> {
     let mut files = vec![
-        ("/etc/kontiki/ca.crt", certificates.clients.pem.clone()),
+        (CA_PATH, certificates.clients.pem.clone()),
         ("/etc/kontiki/peer-ca.crt", certificates.peers.pem.clone()),
-        ("/etc/kontiki/server.pem", certificates.server(host)?),
+        (SERVER_PATH, server(certificates, credentials, host)?),
         ("/etc/kontiki/peer.pem", certificates.peer(host)?),
         ("/etc/kontiki/guard.sh", include_str!("guard.sh").into()),
         (
@@ -58,6 +93,8 @@ pub(super) fn of_host(
             .clone()
             .map(|text| (ROOT_PASSWORD_PATH, text)),
     );
+    let server_ca = credentials.server_ca.as_ref();
+    files.extend(server_ca.map(|text| (SERVER_CA_PATH, certificates.with_own_ca(text))));
     // After the files that it names, in case of a crash.
     files.push((DROP_IN_PATH, drop_in(inventory, host)));
     let continuous = inventory.continuous_backup_on(host);
@@ -66,7 +103,7 @@ pub(super) fn of_host(
     }
     if let Some(continuous) = continuous {
         files.push((
-            "/etc/systemd/system/kontiki-follower.service",
+            BACKUP_PROCESS_PATH,
             backup_process_service(&continuous.arguments(inventory), continuous.directory()),
         ));
         files.extend(credentials.s3.clone().map(|text| (CREDENTIALS_PATH, text)));
@@ -124,7 +161,25 @@ pub(super) fn install_call(package: &[u8], digest: &str) -> String {
 }
 
 pub(super) fn read_credentials(inventory: &Inventory) -> Result<Credentials, Error> {
+    let (mut servers, mut of_settings) = (BTreeMap::new(), BTreeMap::new());
+    for host in inventory.members() {
+        servers.extend(servers::read(inventory, host)?.map(|text| (host.name.clone(), text)));
+        for (_, path) in inventory.copied_files(host) {
+            let bytes = read(&path, SETTING_FILE_BYTES_MAX);
+            of_settings.insert(
+                path,
+                bytes.map_err(|error| Error::SettingFile(host.name.clone(), error.into()))?,
+            );
+        }
+    }
     Ok(Credentials {
+        servers,
+        of_settings,
+        server_ca: inventory
+            .server_ca
+            .as_deref()
+            .map(servers::read_certificates)
+            .transpose()?,
         s3: read_s3_profile(inventory)?,
         root: inventory
             .root_password_file
@@ -266,7 +321,7 @@ StateDirectory=kontiki-backups
 StateDirectoryMode=0700
 ExecStart=/bin/sh /etc/kontiki/backup.sh {} {}
 ",
-        host.client_url(),
+        host.advertised_url(),
         backup.keep
     )
 }

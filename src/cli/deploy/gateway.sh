@@ -1,6 +1,6 @@
 # Functions for a client host. They follow those of host.sh, which then keep their marks in the gateway's directory.
 etc=/etc/kontiki-gateway
-all_files="$etc/ca.crt $etc/client.pem $units/kontiki-gateway.service"
+all_files="$etc/ca.crt $etc/server-ca.crt $etc/client.pem $units/kontiki-gateway.service"
 
 # Adds facts to those of survey. Its fact `running` is about a member.
 survey_gateway() {
@@ -23,7 +23,8 @@ start_gateway() {
 
 # call_gateway HOST:PORT [TIMEOUT]: makes a read that needs a majority, as an application would.
 call_gateway() {
-    as_member /usr/bin/kontiki ctl --endpoints "https://$1" --cacert $etc/ca.crt --cert $etc/client.pem --key $etc/client.pem \
+    if [ -e $etc/server-ca.crt ]; then cas=$etc/server-ca.crt; else cas=$etc/ca.crt; fi
+    as_member /usr/bin/kontiki ctl --endpoints "https://$1" --cacert $cas --cert $etc/client.pem --key $etc/client.pem \
         --command-timeout "${2:-20s}" --local member list >/dev/null
 }
 

@@ -25,6 +25,7 @@ const UNIT: &str = include_str!("../../../tools/deploy/kontiki-gateway.service")
 const COMMAND: &str = "/usr/bin/kontiki gateway start $GATEWAY_FLAGS";
 const UNIT_PATH: &str = "/etc/systemd/system/kontiki-gateway.service";
 const CA_PATH: &str = "/etc/kontiki-gateway/ca.crt";
+const SERVER_CA_PATH: &str = "/etc/kontiki-gateway/server-ca.crt";
 const CERTIFICATE_PATH: &str = "/etc/kontiki-gateway/client.pem";
 const CLUSTER_ID: &str = "cluster-id";
 const RESERVED: [&str; 6] = [
@@ -222,10 +223,16 @@ fn survey<'a>(deployment: &'a Deployment) -> (Vec<Client<'a>>, Vec<&'a str>) {
 fn arguments_of(inventory: &Inventory, host: &Host, cluster: Option<u64>) -> Vec<String> {
     // The host's own setting wins.
     let cluster = cluster.filter(|_| !host.settings.contains_key(CLUSTER_ID));
-    let urls = Vec::from_iter(inventory.members().map(Host::client_url)).join(",");
+    let urls = Vec::from_iter(inventory.members().map(Host::advertised_url)).join(",");
     let fixed = [
         ("endpoints", &*urls),
-        ("trusted-ca-file", CA_PATH),
+        (
+            "trusted-ca-file",
+            inventory
+                .server_ca
+                .as_ref()
+                .map_or(CA_PATH, |_| SERVER_CA_PATH),
+        ),
         ("cert", CERTIFICATE_PATH),
         ("key", CERTIFICATE_PATH),
     ];
@@ -325,7 +332,7 @@ impl<'a> Client<'a> {
             cluster.or_else(|| self.cluster()),
         );
         let unit = UNIT.replace(COMMAND, &files::command_line(&arguments));
-        let files = [
+        let mut files = vec![
             (CA_PATH, deployment.certificates.clients.pem.clone()),
             (
                 CERTIFICATE_PATH,
@@ -338,6 +345,7 @@ impl<'a> Client<'a> {
                 ),
             ),
         ];
+        files.splice(1..1, self.server_ca());
         let differences = differences::between(report, &deployment.package_digest, &files);
         let is_current = differences.is_empty()
             && report.has("active")
@@ -357,6 +365,14 @@ impl<'a> Client<'a> {
             say!("{name}: the gateway serves at {url}");
         }
         Ok(!is_current)
+    }
+
+    fn server_ca(&self) -> Option<(&'static str, String)> {
+        let text = self.deployment.credentials.server_ca.as_ref()?;
+        Some((
+            SERVER_CA_PATH,
+            self.deployment.certificates.with_own_ca(text),
+        ))
     }
 
     /// Starts the gateway with new files, and returns its URL. If it does not serve, puts its previous files back.
@@ -391,6 +407,10 @@ impl<'a> Client<'a> {
     fn certify(&self) -> Result<(), Error> {
         let certificates = &self.deployment.certificates;
         let mut calls = String::from("drop_previous\n");
+        calls.extend(
+            self.server_ca()
+                .map(|(path, text)| files::put_call(path, text.as_bytes())),
+        );
         // A retired host gets no valid key.
         if !self.host.retired {
             calls += &format!(
@@ -422,6 +442,9 @@ impl<'a> Client<'a> {
                 .iter()
                 .map(|(path, text)| format!("put {path} {}", quote(text))),
         );
+        if self.server_ca().is_none() {
+            calls.push(format!("rm -f {SERVER_CA_PATH}"));
+        }
         self.run(&calls.join("\n"))
     }
 

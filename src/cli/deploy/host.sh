@@ -21,7 +21,7 @@ logs=$log_disk/kontiki
 schedule_files="$etc/backup.sh $units/kontiki-backup.service $timer"
 follower_files="$etc/s3-credentials $units/kontiki-follower.service"
 member_files="$etc/peer-ca.crt $etc/server.pem $etc/peer.pem $units/kontiki.service.d/deploy.conf $etc/guard.sh $etc/root-credentials
-    $units/kontiki-mounted.service"
+    $units/kontiki-mounted.service $etc/server-ca.crt $etc/setting-*"
 all_files="$etc/ca.crt $member_files $etc/backup.pem $schedule_files $follower_files"
 unit=/usr/lib/systemd/system/kontiki.service
 mount_links="$units/var-lib-kontiki.mount.wants/kontiki.service $units/var-lib-kontiki.mount.wants/kontiki-mounted.service"
@@ -114,16 +114,30 @@ as_member() {
     (cd / && runuser -u kontiki -- "$@")
 }
 
-# check_read SETTING PATH
-check_read() {
-    as_member test -r "$2" || fail "$1: the user kontiki cannot read $2; put the file on this host"
+# member_test ARGUMENT...: before the package makes the user, it has the rights of any other.
+member_test() {
+    if id kontiki >/dev/null 2>&1; then as_member test "$@"; else (cd / && runuser -u nobody -- test "$@"); fi
 }
 
-# check_write SETTING PATH
+# check_read SETTING PATH
+check_read() {
+    member_test -r "$2" && [ ! -d "$2" ] ||
+        fail "$1: the user kontiki cannot read $2; put the file on this host, or beside the inventory with a relative path"
+}
+
+# check_write SETTING PATH: systemd makes the member's own directories at each start.
 check_write() {
-    if as_member test -e "$2"; then target=$2; else target=$(dirname -- "$2")/; fi
-    [ ! -d "$2" ] && as_member test -w "$target" ||
-        fail "$1: the user kontiki cannot write the file $2; create its directory with that owner, or use a file in $state"
+    if member_test -e "$2"; then target=$2; else target=$(dirname -- "$2")/; fi
+    case "$2" in "$state"/* | /run/kontiki/*) systemctl --quiet is-active kontiki || return 0 ;; esac
+    [ ! -d "$2" ] && member_test -w "$target" ||
+        fail "$1: the user kontiki cannot write the file $2; create its directory with that owner, or use a file in $state
+On a new host, first run: useradd --system --user-group --home-dir $state kontiki"
+}
+
+# check_lookup NAME ADDRESS
+check_lookup() {
+    getent ahosts "$1" | cut --delimiter ' ' --fields 1 | grep -qxF "$2" ||
+        fail "backups dial $1, which must resolve to $2 on this host; correct DNS or /etc/hosts"
 }
 
 check_movable() {
@@ -234,7 +248,7 @@ restore_previous() {
     touch $etc/changed
     # dpkg still lists the new package, so the next run must install again.
     [ "$(cat $etc/package 2>&1)" = "$(cat $previous/package 2>&1)" ] || rm -f $etc/package
-    for file in $all_files $package_files; do
+    for file in $all_files $package_files $(ls $previous | sed -n "s|^setting-|$etc/&|p"); do
         if [ -e "$previous/${file##*/}" ]; then
             cp -p "$previous/${file##*/}" "$file.new"
             commit "$file"
@@ -296,12 +310,29 @@ forget_package() {
     touch $etc/changed
 }
 
-# put PATH TEXT: replaces a file in one step. Only the member reads keys.
+# put PATH TEXT
 put() {
-    case "$1" in *.pem | *-credentials) mode=640 ;; *) mode=644 ;; esac
     touch $etc/changed
+    printf %s "$2" | replace "$1"
+}
+
+# put_encoded PATH BASE64
+put_encoded() {
+    touch $etc/changed
+    printf %s "$2" | base64 --decode | replace "$1"
+}
+
+# renew TEXT: the member reloads its certificate. A rollback must not bring the old one back.
+renew() {
+    [ ! -d $previous ] || printf %s "$1" | replace $previous/server.pem
+    printf %s "$1" | replace $etc/server.pem
+}
+
+# replace PATH: stores standard input in one step. Only the member reads keys.
+replace() {
+    case "$1" in *.pem | *-credentials | "$etc"/setting-*) mode=640 ;; *) mode=644 ;; esac
     install -D --mode $mode --group kontiki /dev/null "$1.new"
-    printf %s "$2" >"$1.new"
+    cat >"$1.new"
     # backup_metrics needs the time of the last change.
     if [ -f "$1" ] && [ "$(cat "$1")" = "$(cat "$1.new")" ]; then touch --reference "$1" "$1.new"; fi
     commit "$1"

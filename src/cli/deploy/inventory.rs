@@ -7,11 +7,13 @@ use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
 
 use kontiki_engine::base::limits::CONFIG_FILE_SIZE_BYTES_MAX;
+use kontiki_host::tls::is_valid_server_name;
 use kontiki_node::config::{self, Config, ConfigErrors, Invocation, Value};
 use serde::Deserialize;
 
+use super::certificates::LOOPBACK_HOSTS;
 use super::continuous_backup::ContinuousBackup;
-use super::gateways;
+use super::{gateways, setting_files};
 use crate::terminal::read_at_most;
 
 /// Path of the password of the user root on a host.
@@ -24,6 +26,7 @@ const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
 const PORT_MIN: u16 = 1024;
 const NAME_CHARS_MAX: usize = 63;
+const OPTIONAL_FLAG: &str = "client-cert-optional";
 /// Prefixes of the flags that would hide a member's data or its cluster from the plan, or that start no member.
 const RESERVED: [&str; 7] = [
     "config-file",
@@ -64,9 +67,24 @@ pub(super) struct Inventory {
     /// File on this machine. The setting of the same name is a file on the host.
     #[serde(default, deserialize_with = "with_value")]
     pub(super) root_password_file: Option<PathBuf>,
+    #[serde(default, deserialize_with = "with_value")]
+    client_certificates: Option<ClientCertificates>,
+    /// File on this machine, with the CAs of the hosts' `server-cert`.
+    #[serde(default, deserialize_with = "with_value")]
+    pub(super) server_ca: Option<PathBuf>,
     pub(super) backup: Option<Backup>,
     #[serde(rename = "continuous-backup")]
     pub(super) continuous_backup: Option<ContinuousBackup>,
+    /// Path of the inventory itself.
+    #[serde(skip)]
+    path: PathBuf,
+}
+
+#[derive(Clone, Copy, Deserialize, PartialEq)]
+#[serde(rename_all = "kebab-case")]
+enum ClientCertificates {
+    Required,
+    Optional,
 }
 
 #[derive(Deserialize)]
@@ -74,6 +92,20 @@ pub(super) struct Inventory {
 pub(super) struct Host {
     pub(super) name: String,
     pub(super) address: IpAddr,
+    /// Further hosts of the certificate of the client port.
+    #[serde(default, deserialize_with = "or_empty")]
+    pub(super) names: Vec<String>,
+    /// First DNS name of `names` that no other member has.
+    #[serde(skip)]
+    pub(super) own_name: Option<String>,
+    /// Whether the inventory has a `server-ca`, whose certificates may lack the address.
+    #[serde(skip)]
+    is_dialed_by_name: bool,
+    /// Files on this machine, for the client port.
+    #[serde(default, deserialize_with = "with_value")]
+    pub(super) server_cert: Option<PathBuf>,
+    #[serde(default, deserialize_with = "with_value")]
+    pub(super) server_key: Option<PathBuf>,
     /// Address in a separate network for peers.
     #[serde(default, deserialize_with = "with_value")]
     pub(super) peer_address: Option<IpAddr>,
@@ -117,6 +149,14 @@ pub(crate) enum Fault {
         "{0:?} is not a valid name: use up to {NAME_CHARS_MAX} letters, digits, dots and dashes, and begin with a letter or digit"
     )]
     Name(String),
+    #[error(
+        "host {0}: {1:?} is neither a DNS name nor an IP address; write `names` as in [etcd.example.com, 10.0.0.9]"
+    )]
+    HostName(String, String),
+    #[error(
+        "with `client-certificates: optional`, clients need passwords; add `root-password-file`, which enables authentication"
+    )]
+    NoPassword,
     #[error("{0:?} has a control character")]
     Control(String),
     #[error("hosts {0} and {1} have the same name, address or ssh destination")]
@@ -142,26 +182,63 @@ pub(crate) enum Fault {
 }
 
 impl Inventory {
-    /// Reads and checks the file. The paths of the package and the credentials are relative to `path`.
+    /// Reads and checks the file. The paths of files on this machine are relative to `path`.
     pub(super) fn read(file: impl Read, path: &Path) -> Result<Inventory, Fault> {
         let bytes = read_at_most(file, CONFIG_FILE_SIZE_BYTES_MAX)?.ok_or(Fault::Large)?;
         let mut inventory: Inventory = config::read_yaml(&bytes).map_err(form_fault)?;
-        inventory.package = path.with_file_name(&inventory.package);
-        if let Some(continuous) = &mut inventory.continuous_backup
-            && let Some(file) = &mut continuous.credentials
-        {
-            *file = path.with_file_name(&file);
-        }
-        if let Some(file) = &mut inventory.root_password_file {
+        inventory.path = path.into();
+        let continuous = inventory.continuous_backup.iter_mut();
+        let of_hosts = inventory
+            .hosts
+            .iter_mut()
+            .flat_map(|host| [&mut host.server_cert, &mut host.server_key]);
+        let files = continuous
+            .map(|continuous| &mut continuous.credentials)
+            .chain([&mut inventory.root_password_file, &mut inventory.server_ca])
+            .chain(of_hosts);
+        for file in files.flatten().chain([&mut inventory.package]) {
             *file = path.with_file_name(&file);
         }
         for host in &mut inventory.hosts {
+            host.names
+                .iter_mut()
+                .for_each(|name| name.make_ascii_lowercase());
+            host.is_dialed_by_name = inventory.server_ca.is_some();
             host.client_port = host.client_port.or(inventory.client_port);
             host.peer_port = host.peer_port.or(inventory.peer_port);
             host.log_disk = host.log_disk.take().or(inventory.log_disk.clone());
         }
+        for index in 0..inventory.hosts.len() {
+            inventory.hosts[index].own_name = inventory.own_name(&inventory.hosts[index]);
+        }
         inventory.check()?;
         Ok(inventory)
+    }
+
+    fn own_name(&self, host: &Host) -> Option<String> {
+        let is_own = |name: &&String| {
+            let mut others = self.members().filter(|other| other.name != host.name);
+            name.parse::<IpAddr>().is_err()
+                && !LOOPBACK_HOSTS.contains(&name.as_str())
+                && others.all(|other| !other.names.contains(name))
+        };
+        host.names.iter().find(is_own).cloned()
+    }
+
+    /// Returns the files that a host gets for its settings: the path there, and the path on this machine.
+    pub(super) fn copied_files(&self, host: &Host) -> Vec<(String, PathBuf)> {
+        let mut settings = self.given_settings(host);
+        settings.extend(
+            self.continuous_backup_on(host)
+                .into_iter()
+                .flat_map(|backup| backup.settings.clone()),
+        );
+        let files = settings
+            .iter()
+            .flat_map(|(name, value)| setting_files::locate(name, value).1);
+        files
+            .filter_map(|file| Some((file.host_path, self.path.with_file_name(file.source?))))
+            .collect()
     }
 
     /// Returns the hosts that are not retired.
@@ -193,10 +270,16 @@ impl Inventory {
 
     /// Returns the operator's settings for a member, in the syntax of flags.
     pub(super) fn settings_of(&self, host: &Host) -> Settings {
-        let mut settings = Settings::new();
-        for (name, value) in self.settings.iter().chain(&host.settings) {
-            settings.insert(name.clone(), flag_value(name, value));
+        let mut settings = self.given_settings(host);
+        for (name, value) in &mut settings {
+            *value = flag_value(name, &setting_files::locate(name, value).0);
         }
+        settings
+    }
+
+    fn given_settings(&self, host: &Host) -> Settings {
+        let mut settings = self.settings.clone();
+        settings.extend(host.settings.clone());
         settings
     }
 
@@ -210,6 +293,9 @@ impl Inventory {
         let mut settings = host.fixed_settings();
         if self.root_password_file.is_some() {
             settings.insert("root-password-file".into(), ROOT_PASSWORD_PATH.into());
+        }
+        if self.client_certificates == Some(ClientCertificates::Optional) {
+            settings.insert(OPTIONAL_FLAG.into(), "true".into());
         }
         settings
     }
@@ -234,10 +320,10 @@ impl Inventory {
             }
             if index < self.hosts.len() {
                 host.check_layout()?;
+                host.check_certificate()?;
                 self.check_settings(host)?;
             } else if host.has_layout() {
-                let reason =
-                    "a client host takes no peer-address, client-port, peer-port, log-disk or rack";
+                let reason = "a client host takes no peer-address, client-port, peer-port, log-disk, rack, names, server-cert or server-key";
                 return Err(Fault::Layout(host.name.clone(), reason));
             } else {
                 gateways::listen_address(self, host)?;
@@ -264,11 +350,18 @@ impl Inventory {
             if name.starts_with("force-new-cluster") {
                 return Err(Fault::Force);
             }
-            if fixed.contains_key(name) || RESERVED.iter().any(|prefix| name.starts_with(prefix)) {
+            if fixed.contains_key(name)
+                || name == OPTIONAL_FLAG
+                || RESERVED.iter().any(|prefix| name.starts_with(prefix))
+            {
                 return Err(reserved(name));
             }
         }
-        self.parse(host).map(drop)
+        let auth = self.parse(host)?.auth;
+        match auth.has_optional_certificates && auth.root_password_file.is_none() {
+            true => Err(Fault::NoPassword),
+            false => Ok(()),
+        }
     }
 
     fn parse(&self, host: &Host) -> Result<Box<Config>, Fault> {
@@ -299,6 +392,22 @@ impl Host {
         format!("https://{}", self.client_socket())
     }
 
+    /// Returns the URL for applications.
+    pub(super) fn endpoint(&self) -> String {
+        match &self.own_name {
+            Some(name) => format!("https://{name}:{}", self.client_socket().port()),
+            None => self.client_url(),
+        }
+    }
+
+    /// Returns the URL in the list of members, which backups and gateways use too.
+    pub(super) fn advertised_url(&self) -> String {
+        match self.is_dialed_by_name {
+            true => self.endpoint(),
+            false => self.client_url(),
+        }
+    }
+
     pub(super) fn peer_url(&self) -> String {
         format!("https://{}", self.peer_socket())
     }
@@ -316,6 +425,28 @@ impl Host {
             || self.client_port.or(self.peer_port).is_some()
             || self.log_disk.is_some()
             || self.rack.is_some()
+            || !self.names.is_empty()
+            || self.server_cert.is_some()
+            || self.server_key.is_some()
+    }
+
+    fn check_certificate(&self) -> Result<(), Fault> {
+        let is_valid = |name: &&String| {
+            name.parse::<IpAddr>().is_ok() || is_valid_server_name(name) && !name.ends_with('.')
+        };
+        if let Some(name) = self.names.iter().find(|name| !is_valid(name)) {
+            return Err(Fault::HostName(self.name.clone(), name.clone()));
+        }
+        let reason = match (&self.server_cert, &self.server_key) {
+            (Some(_), Some(_)) if !self.is_dialed_by_name => {
+                "server-cert needs the key `server-ca`, without indentation"
+            }
+            (Some(_), None) | (None, Some(_)) => {
+                "set both server-cert and server-key; they may name one file"
+            }
+            _ => return Ok(()),
+        };
+        Err(Fault::Layout(self.name.clone(), reason))
     }
 
     fn check_layout(&self) -> Result<(), Fault> {
@@ -362,7 +493,7 @@ impl Host {
         [
             ("name", self.name.as_str()),
             ("listen-client-urls", &self.client_url()),
-            ("advertise-client-urls", &self.client_url()),
+            ("advertise-client-urls", &self.advertised_url()),
             ("listen-peer-urls", &self.peer_url()),
             ("initial-advertise-peer-urls", &self.peer_url()),
             ("client-cert-auth", "true"),
@@ -397,6 +528,8 @@ pub(super) fn or_empty<'de, D: serde::Deserializer<'de>, T: Deserialize<'de> + D
 fn reserved(name: &str) -> Fault {
     let keys = match name {
         "wal-dir" => "the key log-disk",
+        "client-cert-auth" | OPTIONAL_FLAG => "the key client-certificates",
+        "cert-file" | "key-file" => "the keys server-ca, server-cert and server-key",
         _ if name.ends_with("-client-urls") => "the keys address and client-port",
         _ if name.ends_with("-peer-urls") => "the keys peer-address and peer-port",
         _ => return Fault::Reserved(name.into()),

@@ -56,7 +56,7 @@ pub(super) fn run(
     is_for_browser: bool,
 ) -> Result<(), Error> {
     let path = certificates.directory.join(format!("clients/{user}.pem"));
-    let client = certificates.client(user, &path)?;
+    let client = certificates.trust_servers(inventory, certificates.client(user, &path)?)?;
     say!(
         "{} has the certificate and key of the user {user}.",
         path.display()
@@ -65,7 +65,7 @@ pub(super) fn run(
         export(&path)?;
         say!(
             "Let the browser trust {}.",
-            certificates.directory.join("ca.crt").display()
+            client.ca_file.unwrap_or_default().display()
         );
     } else {
         super::print_variables(inventory, &client);

@@ -14,7 +14,7 @@ use super::report::{Report, unit_settings};
 pub(super) fn check_unit(host: &Host, report: &Report) -> Result<(), Error> {
     let settings = unit_settings(&report.text(DROP_IN_PATH));
     let (Some(client), Some(peer)) = (
-        settings.get("advertise-client-urls"),
+        settings.get("listen-client-urls"),
         settings.get("listen-peer-urls"),
     ) else {
         return Ok(());

@@ -14,6 +14,7 @@ mod layout;
 mod outputs;
 mod plan;
 mod report;
+mod setting_files;
 
 mod authority;
 mod certificates;
@@ -21,6 +22,7 @@ mod files;
 mod founding;
 mod issue;
 mod rotation;
+mod servers;
 
 mod cluster;
 mod gateways;
@@ -139,7 +141,8 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
     // An editor may replace the inventory, and a cluster may have several.
     let mut held = directory.exists().then(|| lock(&directory)).transpose()?;
     if arguments.describe {
-        let operator = Certificates::preview(&directory)?.operator()?;
+        let certificates = Certificates::preview(&directory)?;
+        let operator = certificates.trust_servers(&inventory, certificates.operator()?)?;
         say!("{}", describe::json(&inventory, &operator));
         return Ok(());
     }
@@ -212,6 +215,7 @@ fn lock(path: &Path) -> Result<File, Error> {
 }
 
 fn deploy(deployment: &mut Deployment, arguments: &Arguments) -> Result<(), Error> {
+    servers::check_lookups(deployment.inventory)?;
     if let Some(warning) = checks::voters(deployment.inventory.members().count()) {
         say!("Warning: {warning}.");
     }
@@ -275,13 +279,15 @@ fn deploy(deployment: &mut Deployment, arguments: &Arguments) -> Result<(), Erro
         }
         _ => "serves",
     };
+    let certificates = &deployment.certificates;
+    let operator = certificates.trust_servers(inventory, certificates.operator()?)?;
     say!("The cluster {outcome}. For etcdctl, kontiki ctl, kontiki tune and kontiki-load:");
-    print_variables(inventory, &deployment.certificates.operator()?);
+    print_variables(inventory, &operator);
     gateways::converge(deployment, arguments)
 }
 
 fn print_variables(inventory: &Inventory, client: &ClientFiles) {
-    let urls: Vec<String> = inventory.members().map(|host| host.client_url()).collect();
+    let urls: Vec<String> = inventory.members().map(|host| host.endpoint()).collect();
     say!("export ETCDCTL_ENDPOINTS={}", shell::quote(&urls.join(",")));
     if let (Some(ca), Some((cert, key))) = (&client.ca_file, &client.own) {
         for (name, path) in [("CACERT", ca), ("CERT", cert), ("KEY", key)] {

@@ -5,7 +5,8 @@
 
 use Step::{
     Activate, Add, AwaitAll, AwaitMember, Bootstrap, Certify, Check, CheckLayout, DeleteData,
-    Install, Package, Preflight, Promote, Remove, SetAside, Stage, Start, Stop, Uninstall, Update,
+    Install, Package, Preflight, Promote, Remove, Renew, SetAside, Stage, Start, Stop, Uninstall,
+    Update,
 };
 use kontiki_client::ClientError;
 use kontiki_etcd::api::pb::etcdserverpb::Member;
@@ -23,6 +24,8 @@ pub(super) struct Facts {
     pub(super) is_installed: bool,
     /// Whether the member was last started with the package and the files of the inventory.
     pub(super) is_current: bool,
+    /// Whether the host needs another server certificate, which takes no restart. `is_current` ignores it.
+    pub(super) needs_renewal: bool,
     /// Whether an update was interrupted, so that the host still keeps its previous files.
     pub(super) is_updating: bool,
     /// Whether the host knows its cluster and waits for its first start.
@@ -60,6 +63,7 @@ pub(super) enum Step {
     Package,
     Install,
     Certify,
+    Renew,
     Preflight,
     Bootstrap,
     Add,
@@ -85,6 +89,7 @@ impl Step {
             Package => "install the package",
             Install => "install package, certificates and settings",
             Certify => "replace the CAs and certificates",
+            Renew => "replace the server certificate, without a restart",
             Preflight => "check the host",
             Bootstrap => "prepare a new cluster",
             Add => "add to the cluster as a learner",
@@ -134,7 +139,7 @@ impl<'a> Plan<'a> {
             .all(|(_, facts)| !facts.has_data && !facts.is_running)
         {
             plan.bootstrap(hosts, is_founded)?;
-        } else {
+        } else if !plan.renew(hosts) {
             match members() {
                 Ok(members) => plan.change(hosts, &members, arguments)?,
                 Err(error) => plan.revive(hosts, error, arguments)?,
@@ -200,6 +205,15 @@ impl<'a> Plan<'a> {
         }
         plan.replace_cluster(hosts, first);
         Ok(plan)
+    }
+
+    /// Returns whether the plan must end after the renewals: a member may seem to be down only for its old certificate.
+    fn renew(&mut self, hosts: &Survey<'a>) -> bool {
+        for &(host, facts) in hosts.iter().filter(|(_, facts)| facts.needs_renewal) {
+            self.push(host, &[Renew]);
+            self.is_partial |= facts.is_running && !facts.serves;
+        }
+        self.is_partial
     }
 
     /// Checks each member of a new cluster, while the old cluster still has its data. The checks need the package.

@@ -1,5 +1,7 @@
 //! The review of the inventory against a survey, before a plan is made. Changes nothing.
 
+use kontiki_client::at_all;
+
 use super::cluster::has_own_data;
 use super::error::Error;
 use super::files::DROP_IN_PATH;
@@ -7,22 +9,25 @@ use super::inventory::Inventory;
 use super::report::unit_settings;
 use super::steps::Deployment;
 use super::survey::{Health, State};
-use super::{checks, issue, layout, upgrade};
+use super::{checks, issue, layout, servers, upgrade};
 use crate::terminal::output::say;
 
 /// Reviews a run that keeps the cluster's data.
 pub(super) fn change(deployment: &Deployment, states: &[State]) -> Result<(), Error> {
     upgrade::check(states, &deployment.package_digest)?;
     check_settings(deployment.inventory, states)?;
+    check_files(deployment, states)?;
+    check_renewals(deployment, states)?;
     check_migration(deployment, states)?;
     check_users(deployment, states)
 }
 
 /// Reviews a restore or recovery. The size of its data is not known yet.
-pub(super) fn replacement(inventory: &Inventory, states: &[State]) -> Result<(), Error> {
+pub(super) fn replacement(deployment: &Deployment, states: &[State]) -> Result<(), Error> {
+    check_files(deployment, states)?;
     for state in states.iter().filter(|state| !state.host.retired) {
         checks::limits(
-            inventory,
+            deployment.inventory,
             state.host,
             &state.report,
             checks::DataSize::default(),
@@ -82,6 +87,35 @@ fn check_settings(inventory: &Inventory, states: &[State]) -> Result<(), Error> 
         }
         for serving in serving.clone() {
             checks::prefixes(inventory, state.host, &serving.report)?;
+        }
+    }
+    Ok(())
+}
+
+/// Checks the files of each host that its settings name.
+fn check_files(deployment: &Deployment, states: &[State]) -> Result<(), Error> {
+    let check = |state: &State| match state.host.retired || state.facts.is_unreachable {
+        true => Ok(()),
+        false => deployment.check_files(state),
+    };
+    at_all(states, check).collect()
+}
+
+/// Rejects a server certificate that would cut off the gateways until the end of the run.
+fn check_renewals(deployment: &Deployment, states: &[State]) -> Result<(), Error> {
+    let has_gateways = deployment
+        .inventory
+        .clients
+        .iter()
+        .any(|host| !host.retired);
+    for state in states
+        .iter()
+        .filter(|state| state.facts.needs_renewal && state.facts.is_running)
+    {
+        if has_gateways
+            && !servers::suits_gateways(&deployment.server_pem(state.host)?, &state.report)
+        {
+            return Err(Error::GatewayTrust(state.host.name.clone()));
         }
     }
     Ok(())

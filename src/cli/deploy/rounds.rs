@@ -12,8 +12,8 @@ use super::{Arguments, checks, founding, gateways, review, status};
 use crate::terminal::output::say;
 use crate::terminal::progress;
 
-/// A round that brings a majority back, and a round for the rest.
-const ROUNDS_MAX: usize = 2;
+/// A round that replaces expired certificates, a round that brings a majority back, and a round for the rest.
+const ROUNDS_MAX: usize = 3;
 
 /// With `--apply`, succeeds once all hosts match the inventory and each member has committed a write. Returns the last
 /// survey.
@@ -102,7 +102,7 @@ pub(super) fn replace_cluster(
     let abandoned = abandon_data(&mut states, arguments);
     status::print_table(&states);
     check_reachable(&states)?;
-    review::replacement(deployment.inventory, &states)?;
+    review::replacement(deployment, &states)?;
     let hosts = facts_of(&states);
     let members = deployment.cluster.members();
     check_listed(&hosts, members.as_deref().unwrap_or_default())?;

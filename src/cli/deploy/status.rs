@@ -15,7 +15,7 @@ use super::plan::check_files;
 use super::report::{Report, expiry, unit_settings};
 use super::steps::Deployment;
 use super::survey::{Health, State, leads};
-use super::{gateways, racks, rounds};
+use super::{gateways, racks, rounds, servers};
 use crate::backup::follow::READY_STATUS;
 use crate::ctl::Table;
 use crate::terminal::output::{WriteOut, print, print_json, say};
@@ -61,11 +61,13 @@ pub(super) fn run(deployment: &Deployment, format: WriteOut) -> Result<(), Error
         .certificates
         .stage
         .map(|_| UNFINISHED_ROTATION.into());
+    let members = states.iter().filter(|state| !state.host.retired);
     let warnings = Vec::from_iter(
         rotation
             .into_iter()
             .chain(margin.warnings)
             .chain(racks::risk(inventory))
+            .chain(members.flat_map(|state| servers::warnings(state.host, &state.report)))
             .chain(overridden_timeouts(inventory, &states))
             .chain(
                 states

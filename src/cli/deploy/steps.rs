@@ -5,18 +5,22 @@ use std::time::Duration;
 use kontiki_client::shell::{join, quote};
 use kontiki_client::{Retry, now};
 
+use super::authority::{blocks, pem_block};
 use super::certificates::Certificates;
 use super::checks;
 use super::cluster::{Cluster, member_at};
 use super::continuous_backup::CREDENTIALS_PATH;
 use super::error::Error;
-use super::files;
+use super::files::{self, SERVER_CA_PATH};
 use super::founding;
 use super::inventory::{Host, Inventory, ROOT_PASSWORD_PATH};
 use super::logins::Logins;
 use super::margin;
 use super::plan::Step;
 use super::recovery::Backup;
+use super::report::Report;
+use super::servers;
+use super::setting_files::COPY_PREFIX;
 use super::ssh::Ssh;
 use super::survey::{Health, State};
 use crate::backup::follow::READY_STATUS;
@@ -45,15 +49,13 @@ impl Deployment<'_> {
         let state = state.expect("a plan has only surveyed hosts");
         let run = |calls: &str| self.ssh(host).run(calls).map(drop);
         match step {
-            Step::Check => match checks::file_calls(self.inventory, host, &state.report).as_str() {
-                "" => Ok(()),
-                calls => run(calls),
-            },
+            Step::Check => self.check_files(state),
             Step::CheckLayout => run(&checks::layout_calls(host)),
             Step::Update => self.update(state),
             Step::Package => self.install_package(state),
             Step::Install => self.install(state),
             Step::Certify => self.certify(state),
+            Step::Renew => self.renew(state),
             Step::Preflight => self.preflight(host),
             Step::Bootstrap => self.prepare(
                 host,
@@ -81,6 +83,13 @@ impl Deployment<'_> {
             Step::SetAside => run("set_aside"),
             Step::Uninstall => run("uninstall"),
             Step::DeleteData => run("delete_data"),
+        }
+    }
+
+    pub(super) fn check_files(&self, state: &State) -> Result<(), Error> {
+        match checks::file_calls(self.inventory, state.host, &state.report).as_str() {
+            "" => Ok(()),
+            calls => self.ssh(state.host).run(calls).map(drop),
         }
     }
 
@@ -168,8 +177,8 @@ impl Deployment<'_> {
         let (host, ssh) = (state.host, self.ssh(state.host));
         let files = self.files_of(host)?;
         let mut calls = String::new();
-        for (path, text) in &files {
-            calls += &format!("put {path} {}\n", quote(text));
+        for (path, contents) in &files {
+            calls += &files::put_call(path, contents);
         }
         if self.inventory.backup.is_none() {
             calls += "remove_backup_schedule\n";
@@ -177,16 +186,60 @@ impl Deployment<'_> {
         if self.inventory.continuous_backup_on(host).is_none() {
             calls += "remove_follower\n";
         }
-        for secret in [
+        let optional = [
             "/etc/kontiki/backup.pem",
             CREDENTIALS_PATH,
             ROOT_PASSWORD_PATH,
-        ] {
-            if files.iter().all(|(path, _)| *path != secret) {
-                calls += &format!("rm -f {secret}\n");
+            SERVER_CA_PATH,
+        ];
+        let found = state.report.digests().into_keys();
+        for old in found
+            .filter(|path| path.starts_with(COPY_PREFIX))
+            .chain(optional)
+        {
+            if files.iter().all(|(path, _)| path != old) {
+                calls += &format!("rm -f {}\n", quote(old));
             }
         }
-        ssh.run(&calls).map(drop)
+        ssh.run(&calls)?;
+        self.expect_certificate(host, &self.server_pem(host)?, &state.report);
+        Ok(())
+    }
+
+    /// Replaces the certificate of the client port, and waits until a running member presents it.
+    fn renew(&self, state: &State) -> Result<(), Error> {
+        let (host, pem) = (state.host, self.server_pem(state.host)?);
+        self.ssh(host).run(&format!("renew {}", quote(&pem)))?;
+        if state.facts.is_running {
+            // A client that trusts a certificate itself accepts no other one.
+            let leaf =
+                tempfile::NamedTempFile::new().map_err(Error::file(&std::env::temp_dir()))?;
+            std::fs::write(&leaf, pem_block("CERTIFICATE", &blocks(&pem)[0].contents))
+                .map_err(Error::file(leaf.path()))?;
+            let url = servers::url_for(self.inventory, host, &pem, &state.report);
+            self.cluster.dial(host, &url, Some(leaf.path()));
+            self.cluster.await_response(host)?;
+        }
+        self.expect_certificate(host, &pem, &state.report);
+        Ok(())
+    }
+
+    /// Makes further calls to a member suit the certificate that it presents. `pem` is empty if that is unknown.
+    pub(super) fn expect_certificate(&self, host: &Host, pem: &str, report: &Report) {
+        let is_foreign = match pem {
+            "" => host.server_cert.is_some(),
+            _ => !servers::is_issued_by(pem, &self.certificates.clients.pem),
+        };
+        let ca_file = self.inventory.server_ca.as_deref().filter(|_| is_foreign);
+        self.cluster.dial(
+            host,
+            &servers::url_for(self.inventory, host, pem, report),
+            ca_file,
+        );
+    }
+
+    pub(super) fn server_pem(&self, host: &Host) -> Result<String, Error> {
+        files::server(&self.certificates, &self.credentials, host)
     }
 
     /// Replaces the certificates that a host has. A running member reloads them, and keeps its open connections.
@@ -195,20 +248,36 @@ impl Deployment<'_> {
         let mut calls = String::from("drop_previous\n");
         let found = state.report.digests();
         // `ca.crt` goes last, because it tells a repeated run that the host is done.
-        for (path, text) in self.files_of(state.host)?.iter().rev() {
-            if found.contains_key(path) && matches!(path.rsplit('.').next(), Some("crt" | "pem")) {
-                calls += &format!("put {path} {}\n", quote(text));
+        for (path, contents) in self.files_of(state.host)?.iter().rev() {
+            if found.contains_key(&**path) && matches!(path.rsplit('.').next(), Some("crt" | "pem"))
+            {
+                calls += &files::put_call(path, contents);
             }
         }
         self.ssh(state.host).run(&calls)?;
+        self.expect_certificate(state.host, &self.server_pem(state.host)?, &state.report);
         match state.facts.is_running {
             true => self.cluster.await_response(state.host),
             false => Ok(()),
         }
     }
 
-    pub(super) fn files_of(&self, host: &Host) -> Result<Vec<(&'static str, String)>, Error> {
-        files::of_host(self.inventory, &self.certificates, &self.credentials, host)
+    /// Returns paths and contents. The files that settings name precede the units.
+    pub(super) fn files_of(&self, host: &Host) -> Result<Vec<(String, Vec<u8>)>, Error> {
+        let read =
+            |(path, source)| Some((path, self.credentials.of_settings.get(&source)?.clone()));
+        let copied = self
+            .inventory
+            .copied_files(host)
+            .into_iter()
+            .filter_map(read);
+        let made = files::of_host(self.inventory, &self.certificates, &self.credentials, host)?;
+        Ok(copied
+            .chain(
+                made.into_iter()
+                    .map(|(path, text)| (path.into(), text.into())),
+            )
+            .collect())
     }
 
     /// Waits until the continuous backup, if there is one, follows the cluster and can be restored.

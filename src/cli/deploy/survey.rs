@@ -10,6 +10,7 @@ use kontiki_host::absence::Absence;
 
 use super::cluster::Writes;
 use super::error::Error;
+use super::files::{CA_PATH, SERVER_CA_PATH, SERVER_PATH, digest};
 use super::inventory::Host;
 use super::plan::{Facts, Staged};
 use super::report::Report;
@@ -72,6 +73,13 @@ impl<'a> Deployment<'a> {
         self.check_owner(host, &report)?;
         let differences =
             differences::between(&report, &self.package_digest, &self.files_of(host)?);
+        let (digests, wanted) = (report.digests(), digest(self.server_pem(host)?));
+        let needs_renewal = !host.retired
+            && (self.inventory.server_ca.is_some() || digests.contains_key(SERVER_CA_PATH))
+            && digests
+                .get(SERVER_PATH)
+                .is_some_and(|found| *found != wanted);
+        self.expect_certificate(host, &report.text(SERVER_PATH), &report);
         let read = report.has("running").then(|| self.cluster.probe(host));
         let status = read.as_ref().and_then(|_| self.cluster.status(host).ok());
         let serves = matches!(read, Some(Ok(())));
@@ -84,7 +92,10 @@ impl<'a> Deployment<'a> {
         let facts = Facts {
             is_unreachable: ssh_error.is_some(),
             is_installed: report.has("installed"),
-            is_current: differences.is_empty() && !report.has("changed") && !report.has("previous"),
+            needs_renewal,
+            is_current: differences.len() == usize::from(needs_renewal)
+                && !report.has("changed")
+                && !report.has("previous"),
             is_updating: report.has("previous"),
             staged: report
                 .value("staged")
@@ -133,7 +144,7 @@ impl<'a> Deployment<'a> {
 
     /// Returns whether a host's CA comes from this directory of certificates. `None` if it has no CA.
     pub(super) fn has_own_ca(&self, report: &Report) -> Option<bool> {
-        let authority = report.digests().remove("/etc/kontiki/ca.crt");
+        let authority = report.digests().remove(CA_PATH);
         authority.map(|digest| self.certificates.is_own(digest))
     }
 

@@ -48,6 +48,7 @@ fn plan(states: &[&str], flags: &str) -> String {
         let facts = Facts {
             is_unreachable: has("unreachable"),
             is_updating: has("updating"),
+            needs_renewal: has("renewal"),
             is_installed: has("data"),
             is_current: has("current"),
             is_prepared: has("prepared"),
@@ -557,7 +558,7 @@ fn files_of(pki: &Path, more: &str, credentials: &str) -> Vec<(&'static str, Str
         &certificates,
         &files::Credentials {
             s3: Some(credentials.into()),
-            root: None,
+            ..files::Credentials::default()
         },
         &inventory.hosts[0],
     )
@@ -843,4 +844,122 @@ fn mount_units_are_escaped() {
     ] {
         assert_eq!(files::mount_unit(path), unit);
     }
+}
+
+/// Goal: a renewal restarts nobody, precedes other steps, and comes alone while a member may be down only for it.
+#[test]
+fn renewals_come_first() {
+    let due = &format!("{WELL} renewal");
+    check(&[due, WELL, due], "", "a: Renew c: Renew");
+    check(
+        &["voter data serves renewal"],
+        "",
+        &format!("a: Renew Check {UPDATE}"),
+    );
+    check(
+        &[WELL, "voter data running renewal", "voter data"],
+        "",
+        "b: Renew",
+    );
+    check(&["data running renewal"], "", "a: Renew");
+}
+
+/// Goal: endpoints use the first DNS name that no other member has. Members advertise it only with a `server-ca`.
+#[test]
+fn own_names() {
+    let hosts =
+        "- {name: a, address: 127.0.0.1, names: [All.example, 127.0.0.9, A.example, b.a.example]}
+- {name: b, address: 127.0.0.2, names: [all.example], client-port: 3000}
+- {name: old, address: 127.0.0.3, names: [a.example], retired: true}\n";
+    let expected = [
+        "https://a.example:2379",
+        "https://127.0.0.2:3000",
+        "https://127.0.0.3:2379",
+    ];
+    let inventory = read(hosts).unwrap();
+    assert_eq!(
+        Vec::from_iter(inventory.hosts.iter().map(|host| host.endpoint())),
+        expected
+    );
+    assert_eq!(
+        inventory.hosts[0].advertised_url(),
+        "https://127.0.0.1:2379"
+    );
+    let inventory = read(&format!("{hosts}server-ca: ca.crt")).unwrap();
+    assert_eq!(inventory.hosts[0].advertised_url(), expected[0]);
+}
+
+/// Goal: keys for certificates and passwords that cannot work are rejected with their remedy.
+#[test]
+fn rejects_incomplete_certificate_keys() {
+    for (keys, more, expected) in [
+        ("names: ['*.example']", "", "neither a DNS name"),
+        ("names: ['a.example:2379']", "", "neither a DNS name"),
+        ("names: ['a.example b.example']", "", "neither a DNS name"),
+        ("server-cert: a", "server-ca: ca", "set both"),
+        (
+            "server-cert: a, server-key: a",
+            "",
+            "needs the key `server-ca`",
+        ),
+        (
+            "",
+            "client-certificates: optional",
+            "add `root-password-file`",
+        ),
+        ("", "client-certificates: no", "optional"),
+        (
+            "",
+            "settings: {client-cert-optional: true}",
+            "use the key client-certificates",
+        ),
+        (
+            "settings: {migrate-from: 'https://a:1', migrate-cert-file: a, migrate-key-file: a}",
+            "client-certificates: optional\nroot-password-file: p",
+            "would open the source",
+        ),
+    ] {
+        let fault = read(&format!(
+            "- {{name: a, address: 127.0.0.1, {keys}}}\n{more}"
+        ))
+        .err();
+        let text = fault.map(|fault| fault.to_string()).unwrap_or_default();
+        assert!(text.contains(expected), "{keys} {more}: {text}");
+    }
+}
+
+/// Goal: a host gets a copy of each file with a relative path, and the plan checks the others there.
+#[test]
+fn settings_name_files() {
+    let inventory = single(
+        "settings:
+  auth-token: jwt,sign-method=ES256,priv-key=keys/jwt.key,pub-key=/jwt.pub
+  migrate-from: https://a:1
+  migrate-cert-file: /a.crt, b.crt
+  migrate-key-file: /a.key, /b.key
+  migrate-trusted-ca-file: ../ca.crt",
+    );
+    let host = &inventory.hosts[0];
+    let copies = [
+        ("auth-token-priv-key", "site/keys/jwt.key"),
+        ("migrate-cert-file-2", "site/b.crt"),
+        ("migrate-trusted-ca-file", "site/../ca.crt"),
+    ];
+    let copies = copies.map(|(name, path)| (format!("/etc/kontiki/setting-{name}"), path.into()));
+    assert_eq!(inventory.copied_files(host), copies);
+    let flags = inventory.flags(host).join("\n");
+    assert!(
+        copies.iter().all(|(path, _)| flags.contains(path)),
+        "{flags}"
+    );
+    assert!(
+        flags.contains("--migrate-key-file=/a.key, /b.key\n"),
+        "{flags}"
+    );
+    let calls = checks::file_calls(&inventory, host, &Report::default());
+    let paths = Vec::from_iter(calls.lines().filter_map(|call| call.rsplit(' ').next()));
+    assert_eq!(
+        paths.concat().replace('\'', ""),
+        "/jwt.pub/a.crt/a.key/b.key"
+    );
 }

@@ -4,13 +4,17 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kontiki_signing::{KeyType, PrivateKey};
+use rustls::pki_types::UnixTime;
 use rustls::sign::{CertifiedKey, Signer, SigningKey, SingleCertAndKey};
-use rustls::{Error, SignatureAlgorithm, SignatureScheme};
+use rustls::{CertificateError, Error, SignatureAlgorithm, SignatureScheme};
 
 use super::TlsError;
-use super::certificate::Certificate;
+use super::certificate::{Certificate, Usage};
 use super::expiry::Expiry;
 use super::files::{certificates, file_error};
+use super::names::Hosts;
+use super::rejection::certificate_text;
+use super::trust::Trust;
 
 #[derive(Debug)]
 pub struct Identity {
@@ -38,6 +42,28 @@ impl Identity {
             pair: Arc::new(pair.into()),
             expiry: Expiry::of(cert, &parsed),
         })
+    }
+}
+
+/// Checks the files of a server as a client with these CAs would do now. Returns the hosts of its certificate.
+pub fn check_server(cert: &Path, key: &Path, ca_file: &Path) -> Result<Hosts, TlsError> {
+    Identity::load(cert, key)?;
+    let chain = certificates(cert)?;
+    let chain: Result<Vec<_>, _> = chain.iter().map(|der| Certificate::parse(der)).collect();
+    let mut chain = chain.map_err(|error| file_error(cert, &error))?;
+    let now = UnixTime::since_unix_epoch(crate::clock::wall());
+    match Trust::load(Some(ca_file), None)?.verify(&chain, Usage::Server, now) {
+        Ok(()) => Ok(chain.swap_remove(0).hosts),
+        Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
+            let issuer = &chain.last().expect("a file has a certificate").issuer;
+            let reason = format!(
+                "the issuer {issuer:?} is not in {}; append the intermediate CAs to the certificate, or name the right CA",
+                ca_file.display()
+            );
+            Err(file_error(cert, &reason))
+        }
+        Err(Error::InvalidCertificate(error)) => Err(file_error(cert, &certificate_text(&error))),
+        Err(error) => Err(file_error(cert, &error)),
     }
 }
 

@@ -102,7 +102,7 @@ const INCOMPATIBLE: &str = "the two sides have no TLS version, cipher, curve or 
                             --tls-min-version, --tls-max-version and --cipher-suites";
 
 /// The frequent faults are variants of rustls, because it derives the alert for the other side from the variant.
-fn certificate_text(error: &CertificateError) -> String {
+pub(super) fn certificate_text(error: &CertificateError) -> String {
     let text = match error {
         CertificateError::Other(OtherError(rejection)) => return rejection.to_string(),
         CertificateError::NotValidForNameContext {

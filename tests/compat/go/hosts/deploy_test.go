@@ -108,25 +108,29 @@ func (s *site) connect(hosts ...*host) *clientv3.Client {
 }
 
 // underWrites puts new keys through these hosts during an action, and returns the keys. No put may fail.
-func (s *site) underWrites(prefix string, hosts []*host, action func()) (keys []string) {
-	client, ended := s.connect(hosts...), make(chan error, 1)
-	writing, stop := context.WithCancel(s.t.Context())
+func (s *site) underWrites(prefix string, hosts []*host, action func()) []string {
+	return putDuring(s.t, s.connect(hosts...), prefix, action)
+}
+
+func putDuring(t *testing.T, client *clientv3.Client, prefix string, action func()) (keys []string) {
+	ended := make(chan error, 1)
+	writing, stop := context.WithCancel(t.Context())
 	defer stop()
 	go func() {
 		var err error
 		for pace := time.Tick(10 * time.Millisecond); err == nil && writing.Err() == nil; <-pace {
 			key := fmt.Sprint(prefix, len(keys))
 			keys = append(keys, key)
-			_, err = client.Put(s.t.Context(), key, key)
+			_, err = client.Put(t.Context(), key, key)
 		}
 		ended <- err
 	}()
 	action()
 	stop()
 	if err := <-ended; err != nil {
-		s.t.Fatalf("%s: put %d: %v", prefix, len(keys), err)
+		t.Fatalf("%s: put %d: %v", prefix, len(keys), err)
 	}
-	s.t.Logf("%s: %d puts", prefix, len(keys))
+	t.Logf("%s: %d puts", prefix, len(keys))
 	return keys
 }
 

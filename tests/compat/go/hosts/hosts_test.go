@@ -74,6 +74,8 @@ type host struct {
 	// cutFrom has the hosts that get none of its packets, also after a reboot.
 	cutFrom []*host
 	rack    string
+	// moreKeys continues its entry in the inventory.
+	moreKeys string
 	layout
 }
 

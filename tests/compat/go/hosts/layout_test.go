@@ -40,7 +40,7 @@ func (h *host) layoutKeys() (keys string) {
 	if h.clientPort != 0 {
 		keys += fmt.Sprintf(", client-port: %d, peer-port: %d", h.clientPort, h.clientPort+1)
 	}
-	return keys
+	return keys + h.moreKeys
 }
 
 // TestLayout: hosts with a log disk, a peer network and other ports are checked, guarded, recovered and removed.
