@@ -14,7 +14,7 @@ const LEVELS: &[(&str, &[&[&str]])] = &[
             &["etcd_names", "terminal"],
             &["changes", "connect", "member"],
             &["backup", "gateway", "migrate", "preflight", "read_mode"],
-            &["ctl"],
+            &["ctl", "history"],
             &["deploy", "tune"],
             &["command"],
         ],

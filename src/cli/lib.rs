@@ -18,6 +18,7 @@ mod deploy;
 mod tune;
 
 mod ctl;
+mod history;
 
 mod backup;
 mod gateway;

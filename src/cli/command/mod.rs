@@ -21,7 +21,7 @@ use crate::etcd_names::Program;
 use crate::member::{self, local_cluster, offline};
 use crate::terminal::failure::error_text;
 use crate::terminal::output::{exit, fail, finish, print};
-use crate::{backup, ctl, deploy, gateway, migrate, preflight, read_mode, tune};
+use crate::{backup, ctl, deploy, gateway, history, migrate, preflight, read_mode, tune};
 
 /// A replicated key-value store with etcd's v3 API. Without a command, runs a member
 #[derive(Parser)]
@@ -79,6 +79,20 @@ Example:
   kontiki backup /backups/last --data-dir /var/lib/kontiki/data
   kontiki backup --follow s3://backups/production --endpoints 10.0.0.1:2379,10.0.0.2:2379")]
     Backup(Box<ctl::Backup>),
+    /// List the changes of a key or a prefix, from a cluster or a continuous backup
+    #[command(after_help = "Examples:
+  kontiki history /config/app --diff
+  kontiki history /config/ --prefix --from /backups/production --since 2027-01-31T14:00:00Z")]
+    History(Box<history::History>),
+    /// Take back a revision, or return a prefix to an earlier point, by new writes
+    #[command(
+        after_help = "Without --apply, only prints the plan. Keys with leases always stay as they are.
+
+Examples:
+  kontiki undo --revision 4711
+  kontiki undo --prefix /config/ --to-time 2027-01-31T14:05:00Z --from /backups/production"
+    )]
+    Undo(Box<history::Undo>),
     /// Move in from a running etcd or Kontiki without downtime
     #[command(after_help = "Example:
   kontiki migrate start --from 10.0.0.1:2379 --endpoints 10.0.1.1:2379")]
@@ -132,7 +146,9 @@ pub(crate) fn tree() -> clap::Command {
             "read-mode" => with_etcdctl_rules(command)
                 .mut_arg("dial_timeout", |flag| flag.default_value("5s"))
                 .mut_arg("endpoints", |flag| flag.action(clap::ArgAction::Set)),
-            "backup" | "explain" | "migrate" | "timeouts" => with_etcdctl_rules(command),
+            "backup" | "explain" | "history" | "migrate" | "timeouts" | "undo" => {
+                with_etcdctl_rules(command)
+            }
             // By Go's rules, `--ssh --yes` would name the command `--yes`.
             "tune" => with_etcdctl_rules(command).mut_args(|flag| match flag.is_global_set() {
                 true => flag,
@@ -151,7 +167,10 @@ pub(crate) fn run(program: Program, words: Vec<OsString>) -> ExitCode {
     match (program, words.first().and_then(|word| word.to_str())) {
         (Program::Etcdctl, _) => return ctl::run_as_etcdctl(&tree(), words, ctl_usage),
         (Program::Etcdutl, _) => return ctl::run_as_etcdutl(words),
-        (Program::Kontiki, Some("ctl" | "backup" | "explain" | "migrate" | "timeouts")) => {
+        (
+            Program::Kontiki,
+            Some("ctl" | "backup" | "explain" | "history" | "migrate" | "timeouts" | "undo"),
+        ) => {
             return parse(words).map_or_else(ctl::reject, |command| command.run(&[]));
         }
         (_, Some("gateway")) => {
@@ -263,6 +282,8 @@ impl Command {
             Command::Timeouts(timeouts) => timeouts.run(),
             Command::ReadMode(command) => finish(read_mode::run(&command)),
             Command::Backup(backup) => backup.run(),
+            Command::History(history) => history.run(),
+            Command::Undo(undo) => undo.run(),
             Command::Migrate(migrate) => migrate.run(),
             Command::Restore(arguments) => arguments.run(),
             Command::Inspect(flags) => inspect("inspect", flags, ExitCode::SUCCESS),

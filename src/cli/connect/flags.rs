@@ -47,7 +47,7 @@ pub(crate) struct Flags {
     keepalive_timeout: Duration,
     /// Largest request in bytes; 0 for 2 MiB
     #[arg(long, global = true, default_value_t)]
-    max_request_bytes: u64,
+    pub(crate) max_request_bytes: u64,
     /// Largest response in bytes; 0 for 2 GiB
     #[arg(long, global = true, default_value_t)]
     max_recv_bytes: u64,
@@ -56,9 +56,9 @@ pub(crate) struct Flags {
     pub(crate) auth_jwt_token: Option<String>,
     #[arg(long, global = true, default_value = "true", hide = true)]
     insecure_discovery: bool,
-    /// Shard of a snapshot, a hash or a compaction, as `kontiki ctl shards` numbers them
+    /// Shard of a snapshot, a hash, a compaction, a history or an undo, as `kontiki ctl shards` numbers them
     #[arg(long, global = true)]
-    shard: Option<u32>,
+    pub(crate) shard: Option<u32>,
     /// During a migration, call the new cluster itself and not its source
     #[arg(long, global = true)]
     local: bool,

@@ -25,6 +25,11 @@ pub(crate) fn show_io<T>(action: &str, work: impl FnOnce() -> T) -> T {
     draw("{msg}{io} [{elapsed}]", action, work)
 }
 
+/// Replaces the status while the work of [`show`] runs.
+pub(crate) fn update(status: String) {
+    LINE.set_message(status);
+}
+
 fn draw<T>(template: &str, status: &str, work: impl FnOnce() -> T) -> T {
     let style = ProgressStyle::with_template(template).expect("a valid template");
     LINE.set_style(style.with_key("io", write_io));

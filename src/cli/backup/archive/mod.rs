@@ -5,6 +5,7 @@
 //!
 //! ```text
 //! restore, listing, verify -> newest, replay, state, users -> catalog -> index, name, segment, trees    what the objects are
+//! reader                   -> replay, excerpt
 //! retention, check                                                    -> store -> bucket                where they are
 //! ```
 
@@ -12,10 +13,12 @@ mod bucket;
 mod catalog;
 mod check;
 mod compression;
+mod excerpt;
 mod index;
 pub(crate) mod listing;
 mod name;
 mod newest;
+mod reader;
 mod replay;
 mod restore;
 mod retention;
@@ -50,7 +53,9 @@ pub(crate) use self::catalog::{Catalog, Tail};
 pub(crate) use self::check::Check;
 pub(crate) use self::index::{Index, UserChange, Users};
 pub(crate) use self::name::{Name, Span, TreeStep};
-pub(crate) use self::restore::PointFlags;
+pub(crate) use self::reader::Reader;
+pub(crate) use self::replay::Goal;
+pub(crate) use self::restore::{PointFlags, parse_time};
 pub(crate) use self::retention::Removal;
 use self::segment::{Form, Segment};
 pub(crate) use self::store::RENEWAL_INTERVAL;

@@ -2,20 +2,44 @@
 
 use kontiki_client::in_parallel;
 
+use super::excerpt::Excerpt;
 use super::segment::Segment;
 use super::state::State;
 use super::{Archive, ArchiveError, Catalog, Name, Result, Span, with_retries};
-use crate::changes::Position;
+use crate::changes::{Position, Revision};
 
 /// Segments that are read at the same time.
 pub(super) const READ_AHEAD_COUNT: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Goal {
+pub(crate) enum Goal {
     Revision(i64),
     /// The last revision that was received by this wall time.
     Time(i64),
     Newest,
+}
+
+/// Receiver of a replay.
+pub(super) trait Target {
+    /// Returns the revisions that it needs, unless it needs all.
+    fn excerpt(&self) -> Option<Excerpt<'_>> {
+        None
+    }
+
+    fn begin(&mut self, segment: &Segment);
+
+    /// Takes the next revision. Returns false to end the replay, which then reports the segment as foreign.
+    fn apply(&mut self, revision: &Revision) -> bool;
+}
+
+impl Target for State {
+    fn begin(&mut self, segment: &Segment) {
+        self.users_checked_ms = self.users_checked_ms.max(segment.users_checked_ms);
+    }
+
+    fn apply(&mut self, revision: &Revision) -> bool {
+        State::apply(self, revision)
+    }
 }
 
 pub(super) struct Replay<'a> {
@@ -29,13 +53,16 @@ impl Replay<'_> {
     pub(super) fn run(
         &self,
         goal: Goal,
-        state: &mut State,
+        state: &mut impl Target,
         position: &mut Position,
     ) -> Result<bool> {
         let (timeline, shard) = (self.timeline, position.shard);
         let (chain, gap) = self.catalog.chain(timeline, shard, position.revision);
         for spans in chain.chunks(READ_AHEAD_COUNT) {
-            for (&span, segment) in spans.iter().zip(self.read_all(shard, spans)) {
+            for (&span, segment) in spans
+                .iter()
+                .zip(self.read_all(shard, spans, state.excerpt()))
+            {
                 if goal == Goal::Revision(position.revision) {
                     return Ok(true);
                 }
@@ -64,9 +91,26 @@ impl Replay<'_> {
         }
     }
 
-    fn read_all(&self, shard: u32, spans: &[Span]) -> Vec<Result<Segment>> {
-        let read = |span| with_retries(|| self.archive.read_segment(self.timeline, shard, span));
-        in_parallel(spans.iter().copied(), read)
+    fn read_all(
+        &self,
+        shard: u32,
+        spans: &[Span],
+        excerpt: Option<Excerpt<'_>>,
+    ) -> Vec<Result<Segment>> {
+        let timeline = self.timeline;
+        let read = |span: Span| {
+            let Some(excerpt) = excerpt else {
+                return self.archive.read_segment(timeline, shard, span);
+            };
+            let name = Name::Segment {
+                timeline,
+                shard,
+                span,
+            };
+            let segment = excerpt.decode(&self.archive.read(name)?, span.first..=span.last);
+            segment.ok_or(ArchiveError::Damaged(name))
+        };
+        in_parallel(spans, |span| with_retries(|| read(*span)))
     }
 }
 
@@ -74,10 +118,10 @@ impl Replay<'_> {
 fn apply(
     segment: &Segment,
     goal: Goal,
-    state: &mut State,
+    state: &mut impl Target,
     position: &mut Position,
 ) -> Option<bool> {
-    state.users_checked_ms = state.users_checked_ms.max(segment.users_checked_ms);
+    state.begin(segment);
     let is_adjacent = segment.revisions.first()?.number - 1 == position.revision;
     let fingerprints = segment.previous.zip(position.recent.back().copied());
     if is_adjacent && fingerprints.is_some_and(|(previous, known)| previous != known) {

@@ -600,7 +600,7 @@ fn warn_of_timelines(catalog: &Catalog, timelines: &BTreeSet<i64>) {
     ));
 }
 
-fn warn_of_snapshot(fault: &ArchiveError) {
+pub(super) fn warn_of_snapshot(fault: &ArchiveError) {
     warn(&format!("{fault}; its snapshot is not used"));
 }
 
@@ -608,7 +608,7 @@ fn warn(text: &str) {
     print_error(format!("Warning: {text}"));
 }
 
-fn parse_time(text: &str) -> Result<i64, &'static str> {
+pub(crate) fn parse_time(text: &str) -> Result<i64, &'static str> {
     time_ms(text.trim()).ok_or(
         "write a date, a time and its zone, such as 2027-01-31T14:05:00Z or \"2027-01-31 15:05:00 +0100\", or Unix seconds",
     )
