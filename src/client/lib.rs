@@ -10,6 +10,7 @@ pub mod duration;
 pub mod flags;
 pub mod metrics;
 pub mod shell;
+pub mod size;
 pub mod ssh;
 
 mod calls;

@@ -4,6 +4,7 @@
 //! of the key, and the others are new in each put. So two versions of a key differ by the same share, and no value is kept.
 
 use fastrand::Rng;
+use kontiki_client::size::parse_bytes;
 use serde::{Deserialize, Serialize};
 
 /// Size of the stamp at the front of each value: number and planned start of the put. Short values have only a part of
@@ -68,19 +69,8 @@ pub(crate) fn value_size(text: &str) -> Result<ValueSpec, String> {
 }
 
 pub(super) fn size_bytes(text: &str) -> Option<usize> {
-    let number = text.trim().trim_end_matches(char::is_alphabetic);
-    let factor = match &text.trim()[number.len()..] {
-        "" | "B" => 1.0,
-        "kB" => 1e3,
-        "KiB" => 1024.0,
-        "MB" => 1e6,
-        "MiB" => 1024.0 * 1024.0,
-        _ => return None,
-    };
-    let size = number.trim().parse::<f64>().ok()? * factor;
-    (0.0..=VALUE_BYTES_MAX as f64)
-        .contains(&size)
-        .then(|| size.round() as usize)
+    let size_bytes = usize::try_from(parse_bytes(text).ok()?).ok()?;
+    (size_bytes <= VALUE_BYTES_MAX).then_some(size_bytes)
 }
 
 /// Value maker of one thread.
