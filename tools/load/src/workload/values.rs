@@ -174,11 +174,11 @@ mod tests {
     fn sizes() {
         let size = |text| value_size(text).ok().map(|it| (it.size_min, it.size_max));
         assert_eq!(
-            ["256", "1-20", "1.5 kB - 2KiB"].map(size),
-            [(256, 256), (1, 20), (1_500, 2_048)].map(Some)
+            ["256", "1-20", "1.5 kB - 2KiB", "1kb-1Mi"].map(size),
+            [(256, 256), (1, 20), (1_500, 2_048), (1_000, 1 << 20)].map(Some)
         );
         assert_eq!(
-            ["20-1", "x", "999999999", "1kb", "nan", "10-14kB"].map(size),
+            ["20-1", "x", "999999999", "1k", "nan", "10-14kB"].map(size),
             [None; 6]
         );
     }
