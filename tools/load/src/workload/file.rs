@@ -120,6 +120,16 @@ fn parse(text: &str) -> Result<Vec<PrefixLoad>, String> {
             })?;
         }
         load.mix.retain(|(_, rate)| *rate > 0.0);
+        if load.leases > 1
+            && !load
+                .mix
+                .iter()
+                .any(|it| matches!(it.0, Kind::Grant | Kind::Renew | Kind::Expiry))
+        {
+            // Clients renew a lease three times within its TTL.
+            let rate = 3.0 * load.leases as f64 / load.lease_ttl_seconds as f64;
+            load.mix.push((Kind::Renew, rate));
+        }
         load.mix.sort_by_key(|(kind, _)| *kind);
         let fault = if !entry.value.contains_key("prefix") {
             "the key `prefix` is missing; add it"
@@ -147,10 +157,10 @@ fn parse(text: &str) -> Result<Vec<PrefixLoad>, String> {
 
 fn set(load: &mut PrefixLoad, key: &str, text: &str) -> Result<(), String> {
     let whole = |bounds| number(text, "", bounds, "a whole number");
-    let switch = || {
-        text.to_lowercase()
-            .parse()
-            .map_err(|_| format!("{text:?} is neither true nor false"))
+    let switch = || match text.to_lowercase().as_str() {
+        "true" | "yes" | "on" => Ok(true),
+        "false" | "no" | "off" => Ok(false),
+        _ => Err(format!("{text:?} is neither true nor false")),
     };
     match key {
         "prefix" if text.contains(char::is_control) => {
@@ -215,7 +225,7 @@ fn number<T: FromStr + PartialOrd + Display>(
 ) -> Result<T, String> {
     let number = text
         .strip_suffix(unit)
-        .and_then(|number| number.trim().parse().ok());
+        .and_then(|number| number.trim().replace('_', "").parse().ok());
     let (first, last) = (bounds.start(), bounds.end());
     let remedy = if text.ends_with(unit) {
         String::new()
@@ -328,6 +338,27 @@ mod tests {
                 error.contains(expected) && !error.contains("Option"),
                 "{line}: {error}"
             );
+        }
+    }
+
+    /// Goal: usual spellings have their meaning, and leases without a rate are kept alive.
+    #[test]
+    fn spellings() {
+        let load =
+            |keys| parse(&format!("prefixes: [{{prefix: a, get: 1/s, {keys}}}]")).expect(keys);
+        for (usual, plain) in [
+            (
+                "value-size: 10KB-1Mi, key-size: 1_000",
+                "value-size: 10000-1048576, key-size: 1000",
+            ),
+            ("keys: 10_000, put: 1_000/s", "keys: 10000, put: 1000/s"),
+            (
+                "fill: no, serializable: On",
+                "fill: false, serializable: true",
+            ),
+            ("leases: 500", "leases: 500, renew: 25/s"),
+        ] {
+            assert_eq!(load(usual), load(plain));
         }
     }
 

@@ -69,7 +69,7 @@ pub(crate) fn value_size(text: &str) -> Result<ValueSpec, String> {
 }
 
 pub(super) fn size_bytes(text: &str) -> Option<usize> {
-    let size_bytes = usize::try_from(parse_bytes(text).ok()?).ok()?;
+    let size_bytes = usize::try_from(parse_bytes(&text.replace('_', "")).ok()?).ok()?;
     (size_bytes <= VALUE_BYTES_MAX).then_some(size_bytes)
 }
 
