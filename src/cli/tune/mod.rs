@@ -80,7 +80,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
     let stalls = stalls::limiting(&mut members, &pages, &delays);
     let advice = delays.advice();
     if flags.write_out != Format::Json {
-        text::print(&pages, &delays, stalls.as_deref(), advice.as_ref());
+        text::print(&pages, &delays, stalls.as_deref());
     }
     let advice = advice.ok_or(Error::TooSlow)?;
     let all = Vec::from_iter(pages.iter().map(|(_, page)| page));
@@ -109,9 +109,9 @@ pub(crate) fn run(arguments: Arguments) -> Result<(), Error> {
         return Ok(());
     }
     if arguments.apply && estimate.keeps {
-        say!(
-            "--apply changes nothing. To use these timeouts anyway, pass them to `kontiki timeouts set`."
-        );
+        say!("\n--apply changes nothing.");
+    } else if !estimate.keeps && measured.is_none() {
+        text::print_advice(&delays, &advice);
     }
     say!("\n{}", measured.unwrap_or(estimate.sentence));
     if applies {

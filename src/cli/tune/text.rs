@@ -8,12 +8,7 @@ use kontiki_stalls::Incident;
 
 use crate::terminal::output::say;
 
-pub(super) fn print(
-    pages: &[(String, Metrics)],
-    delays: &Delays,
-    stalls: Option<&[Incident]>,
-    advice: Option<&Advice>,
-) {
+pub(super) fn print(pages: &[(String, Metrics)], delays: &Delays, stalls: Option<&[Incident]>) {
     print_in_force(pages);
     print_table(delays);
     match delays.commit_ms() {
@@ -26,9 +21,10 @@ pub(super) fn print(
     if let Some(stalls) = stalls {
         print_stalls(stalls);
     }
-    let Some(advice) = advice else {
-        return;
-    };
+}
+
+/// Prints the timeouts that the conclusion is about to recommend, with their reason.
+pub(super) fn print_advice(delays: &Delays, advice: &Advice) {
     say!("\nShortest fixed timeouts that cover these delays:\n{advice}");
     if delays.lacks_samples() {
         say!(

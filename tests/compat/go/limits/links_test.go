@@ -3,9 +3,10 @@
 package limits
 
 import (
+	"encoding/json"
 	"flag"
+	"fmt"
 	"os/exec"
-	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -32,14 +33,16 @@ func TestLinks(t *testing.T) {
 			defaults := start(t)
 			defaults.elections(time.Minute)
 			first := defaults.members
-			out := member.Must(exec.Command(first[0].Kind.Binary, "tune", "--endpoints", first[0].Address+","+first[1].Address+","+first[2].Address).Output())
+			out := member.Must(exec.Command(first[0].Kind.Binary, "tune", "-w", "json", "--endpoints", first[0].Address+","+first[1].Address+","+first[2].Address).Output())
 			t.Logf("\n%s", out)
 			defaults.failovers("defaults", failoverTrials)
 			for _, m := range first {
 				m.Stop(t)
 			}
-			flags := regexp.MustCompile(`--heartbeat-interval=\d+ --election-timeout=\d+`).Find(out)
-			start(t, strings.Fields(string(flags))...).judge(string(flags), failoverTrials)
+			var found struct{ Advice map[string]int }
+			member.Must(0, json.Unmarshal(out, &found))
+			flags := fmt.Sprintf("--heartbeat-interval=%d --election-timeout=%d", found.Advice["heartbeat_ms"], found.Advice["election_ms"])
+			start(t, strings.Fields(flags)...).judge(flags, failoverTrials)
 		})
 		t.Run(roundTrip.String()+"/adaptive", func(t *testing.T) {
 			t.Parallel()

@@ -25,10 +25,12 @@ func TestTune(t *testing.T) {
 	for _, m := range member.Cluster(t, kind, 3) {
 		endpoints = append(endpoints, m.Address)
 	}
-	advice := regexp.MustCompile(`--heartbeat-interval=\d+ --election-timeout=\d+`)
+	advice := regexp.MustCompile(`"advice":\{(?:"heartbeat_ms":(\d+),?|"election_ms":(\d+),?){2}\}`)
 	member.Await(t, func() error {
-		out, err := output(t, kind.Binary, "tune", "--endpoints", strings.Join(endpoints, ","))
-		flags = strings.Fields(advice.FindString(out))
+		out, err := output(t, kind.Binary, "tune", "-w", "json", "--endpoints", strings.Join(endpoints, ","))
+		if found := advice.FindStringSubmatch(out); found != nil {
+			flags = []string{"--heartbeat-interval=" + found[1], "--election-timeout=" + found[2]}
+		}
 		// A stall of a busy machine may exceed every timeout.
 		if err == nil && len(flags) == 2 || strings.Contains(out, "too long for any election timeout") {
 			return nil
@@ -56,6 +58,7 @@ func TestTuneAboveBuckets(t *testing.T) {
 }
 
 // TestTuneConclusion: the last line keeps a timeout that works, also after a long sync, and --apply then changes nothing.
+// Other timeouts are advised only if the last line agrees.
 func TestTuneConclusion(t *testing.T) {
 	t.Parallel()
 	const set = "Run `kontiki timeouts set --heartbeat-interval "
@@ -79,7 +82,8 @@ func TestTuneConclusion(t *testing.T) {
 		keeps := strings.HasPrefix(c.want, "Keep")
 		out, err := output(t, member.Subject(t).Binary, "tune", fmt.Sprint("--apply=", keeps), "--endpoints", url)
 		lines := strings.Split(strings.TrimSpace(out), "\n")
-		if err != nil || !strings.HasPrefix(lines[len(lines)-1], c.want) || keeps != strings.Contains(out, "--apply changes nothing") {
+		if err != nil || !strings.HasPrefix(lines[len(lines)-1], c.want) || keeps != strings.Contains(out, "--apply changes nothing") ||
+			keeps == strings.Contains(out, "--election-timeout=") {
 			t.Errorf("%+v: %v:\n%s", c, err, out)
 		}
 	}
