@@ -17,6 +17,10 @@ pub(crate) struct ConnectFlags {
     // Without the variables: those of a shell must not turn local trials into trials of a running cluster.
     #[command(flatten)]
     given: ClusterFlags,
+    /// URLs of the members' --listen-metrics-urls, in the order of the endpoints, if those serve no /metrics. Has no
+    /// variable.
+    #[arg(long, value_name = "URL", value_delimiter = ',', value_parser = metrics_endpoint)]
+    metrics_endpoints: Vec<Endpoint>,
     /// Prefix of the variables; empty if none applies.
     #[arg(skip = "ETCDCTL")]
     variables: &'static str,
@@ -30,6 +34,7 @@ impl ConnectFlags {
         ConnectFlags {
             given,
             variables: "AGAINST",
+            ..ConnectFlags::default()
         }
     }
 
@@ -47,7 +52,7 @@ impl ConnectFlags {
                 key_file: Some(certificate.into()),
                 ..ClusterFlags::default()
             },
-            variables: "",
+            ..ConnectFlags::default()
         }
     }
 
@@ -77,8 +82,16 @@ impl ConnectFlags {
             .iter()
             .map(parse)
             .collect::<Result<_, _>>()?;
-        let files = endpoints.iter().any(Endpoint::is_secure).then_some(files);
-        Ok((endpoints, Access::load(files, login)?))
+        let metrics = &self.metrics_endpoints;
+        if !metrics.is_empty() && metrics.len() != endpoints.len() {
+            return Err(
+                "--metrics-endpoints needs one URL for each endpoint, in their order".into(),
+            );
+        }
+        let is_secure = endpoints.iter().chain(metrics).any(Endpoint::is_secure);
+        let mut access = Access::load(is_secure.then_some(files), login)?;
+        access.metrics_endpoints = endpoints.iter().cloned().zip(metrics.clone()).collect();
+        Ok((endpoints, access))
     }
 
     /// Passes the flags to a child process.
@@ -132,6 +145,10 @@ impl ConnectFlags {
 /// with a password, which would reach the results.
 pub(crate) fn endpoint(text: &str) -> Result<String, String> {
     parse(text, false).map(|_| text.to_owned())
+}
+
+fn metrics_endpoint(text: &str) -> Result<Endpoint, String> {
+    parse(text.strip_suffix("/metrics").unwrap_or(text), false)
 }
 
 pub(crate) fn parse(text: &str, prefers_tls: bool) -> Result<Endpoint, String> {

@@ -57,12 +57,12 @@ const DISK_SECONDS: u32 = 3;
 #[derive(Debug, clap::Args)]
 pub struct Spec {
     /// Inventory of `kontiki deploy`. Without one, loads the cluster of the connection flags, and measures no hosts.
-    #[arg(conflicts_with_all = ["endpoints", "discovery_srv", "cacert", "cert", "key_file", "login", "password"])]
+    #[arg(conflicts_with_all = ["endpoints", "discovery_srv", "metrics_endpoints", "cacert", "cert", "key_file", "login", "password"])]
     inventory: Option<PathBuf>,
     /// Workload file, or kubernetes. After one rate of puts, searches for the highest multiple of it that holds. The rates
     /// then count its operations, and begin at the file's.
     #[arg(long, value_name = "FILE")]
-    pub(crate) workload: Option<PathBuf>,
+    workload: Option<PathBuf>,
     /// First rate of puts per second. It doubles until one does not hold [default: 500, or a lower --rate-max].
     #[arg(long)]
     rate: Option<f64>,

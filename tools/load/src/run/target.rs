@@ -143,6 +143,15 @@ impl Survey {
                 other.endpoint.to_string(),
             ));
         }
+        for (endpoint, other) in &access.metrics_endpoints {
+            if let Some(reached) = up.iter().find(|it| it.endpoint == *endpoint)
+                && access.metrics(endpoint).and_then(|page| page.member_id()) != Some(reached.id())
+            {
+                return Err(RunError::Preparation(format!(
+                    "{other} does not serve the metrics of {endpoint}; check --metrics-endpoints, and their order"
+                )));
+            }
+        }
         let listed =
             access.call::<MemberListResponse>(&first.endpoint, Method::MemberList, &(), time_max);
         let listed = listed.unwrap_or_default().members;

@@ -28,6 +28,8 @@ pub struct Access {
     /// Source of `tls`, if it was loaded from files.
     pub(crate) files: Option<Box<ClientFiles>>,
     pub(crate) login: Option<Login>,
+    /// Endpoints whose metrics are elsewhere, each with that place.
+    pub(crate) metrics_endpoints: Vec<(Endpoint, Endpoint)>,
     /// Empty if the cluster has no authentication.
     token: Arc<Mutex<Option<String>>>,
 }
@@ -55,7 +57,7 @@ impl Access {
             tls,
             files: files.map(Box::new),
             login,
-            token: Arc::default(),
+            ..Access::default()
         })
     }
 
@@ -95,8 +97,13 @@ impl Access {
     }
 
     pub(crate) fn metrics(&self, endpoint: &Endpoint) -> Option<Metrics> {
-        self.page_within(endpoint, "/metrics", METRICS_TIME_MAX)
-            .map(Metrics)
+        let other = self.metrics_endpoints.iter().find(|it| it.0 == *endpoint);
+        self.page_within(
+            other.map_or(endpoint, |it| &it.1),
+            "/metrics",
+            METRICS_TIME_MAX,
+        )
+        .map(Metrics)
     }
 
     /// Runs `work` with the shared token, and keeps the one that it gets. `time_max` excludes the lookup of the name.
