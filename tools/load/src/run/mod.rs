@@ -208,6 +208,7 @@ impl RunSpec {
         // Deletions use up the keys, and swaps learn the revisions from the fill.
         for load in &mut step.workload.loads {
             load.fill &= is_first || load.does(Kind::Delete) || load.does(Kind::Txn);
+            load.is_filled = !is_first;
         }
         step
     }

@@ -252,6 +252,8 @@ pub struct PrefixLoad {
     pub range_keys: u64,
     /// Whether every key is put once before the load.
     pub fill: bool,
+    /// Whether an earlier rate has done that.
+    pub is_filled: bool,
     /// Number of open watchers, over all connections.
     pub watchers: u64,
     /// Whether events include `prev_kv`.
@@ -277,6 +279,7 @@ impl PrefixLoad {
             serializable: false,
             range_keys: 100,
             fill: false,
+            is_filled: false,
             watchers: 0,
             previous_values: false,
             watch_streams: 1,

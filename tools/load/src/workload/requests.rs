@@ -100,7 +100,12 @@ impl LoadRequests {
     pub(super) fn fill_key(&mut self, out: &mut Vec<u8>) -> Option<RequestInfo> {
         let key = Some(self.fill).filter(|key| self.spec.fill && *key < self.spec.keys.count)?;
         self.fill += self.worker_count;
-        Some(self.put(key, 0, 0, out))
+        if !self.spec.is_filled {
+            return Some(self.put(key, 0, 0, out));
+        }
+        // A swap with revision zero writes only a deleted key, and learns the revision of any other.
+        let is_needed = self.spec.does(Kind::Txn) || self.spec.does(Kind::Delete);
+        is_needed.then(|| self.swap(key, 0, 0, out))
     }
 
     /// Writes the next grant of the preparation; `None` at the end.
@@ -126,7 +131,7 @@ impl LoadRequests {
         match kind {
             Kind::Get => self.read(key, out),
             Kind::Range => self.range(key, out),
-            Kind::Txn => self.swap(key, start_ns, out),
+            Kind::Txn => self.swap(key, self.modified.of(key), start_ns, out),
             Kind::Delete => self.delete(key, out),
             _ => self.put(key, start_ns, 0, out),
         }
@@ -221,13 +226,10 @@ impl LoadRequests {
         self.asked(Kind::Range, Method::Range, first as i64)
     }
 
-    fn swap(&mut self, key: u64, start_ns: u64, out: &mut Vec<u8>) -> RequestInfo {
+    fn swap(&mut self, key: u64, revision: i64, start_ns: u64, out: &mut Vec<u8>) -> RequestInfo {
         write_key(&mut self.key, &self.spec.keys, key);
         let value = self.values.next(Some(key), start_ns, &mut self.random);
-        write(
-            out,
-            &messages::swap(&self.key, value, self.modified.of(key)),
-        );
+        write(out, &messages::swap(&self.key, value, revision));
         self.asked(Kind::Txn, Method::Txn, key as i64)
     }
 
