@@ -1,8 +1,8 @@
-// The report of a benchmark in headless Chromium, on a phone and by keyboard.
+// The reports of a benchmark in headless Chromium: on a phone, on a desktop, and by keyboard.
 
 const assert = require("node:assert/strict");
 const { execFileSync } = require("node:child_process");
-const { mkdtempSync, rmSync } = require("node:fs");
+const { mkdtempSync, readFileSync, rmSync, writeFileSync } = require("node:fs");
 const { tmpdir } = require("node:os");
 const { join } = require("node:path");
 const { test } = require("node:test");
@@ -27,13 +27,14 @@ test("the report of a benchmark", async (t) => {
     assert.equal(await page.locator("details[open]").count(), 0);
   });
 
+  const cut = (/** @type {string} */ selector) =>
+    page
+      .locator(selector)
+      .evaluateAll((all) =>
+        all.filter((it) => it.scrollWidth > it.clientWidth + 1).map((it) => it.outerHTML.slice(0, 200)),
+      );
+
   await t.test("hides no figure and no bar at 390 px", async () => {
-    const cut = (/** @type {string} */ selector) =>
-      page
-        .locator(selector)
-        .evaluateAll((all) =>
-          all.filter((it) => it.scrollWidth > it.clientWidth + 1).map((it) => it.outerHTML.slice(0, 200)),
-        );
     assert.deepEqual(await cut("html, section :is(.wide, [role=img])"), []);
     await page.locator("details").evaluateAll((all) => all.map((it) => it.toggleAttribute("open")));
     assert.deepEqual(await cut("html, .wide, pre, .bar"), []);
@@ -60,4 +61,23 @@ test("the report of a benchmark", async (t) => {
       if (now.isFold) await page.keyboard.press("Enter");
     }
   });
+
+  for (const name of ["run", "benchmark-workload"]) {
+    await t.test(`${name} fits 390 and 1,280 px with a long prefix, and fills its rows of charts`, async () => {
+      const result = readFileSync(join(RESULT, `../${name}.json`), "utf8");
+      assert(result.includes("/registry/pods/"));
+      writeFileSync(join(home, "long.json"), result.replaceAll("/registry/pods/", `/${"policybindings".repeat(12)}/`));
+      execFileSync(PROGRAM, ["report", join(home, "long.json"), "--html", join(home, "long.html")]);
+      await page.goto(`file://${home}/long.html`);
+      await page.locator("details").evaluateAll((all) => all.map((it) => it.toggleAttribute("open")));
+      for (const width of [390, 1280]) {
+        await page.setViewportSize({ width, height: 800 });
+        assert.deepEqual(await cut("html, section, details, dl, .legend, figcaption"), []);
+        const sideBySide = await page
+          .locator(".half + .half:nth-of-type(2)")
+          .evaluateAll((all) => all.map((it) => it.getBoundingClientRect().left > innerWidth / 3));
+        assert.deepEqual(new Set(sideBySide), new Set([width === 1280]));
+      }
+    });
+  }
 });

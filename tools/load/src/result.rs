@@ -16,6 +16,7 @@ mod steady;
 mod tail;
 mod watch_memory;
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
@@ -423,6 +424,15 @@ impl RunResult {
         self.per_second(self.count())
     }
 
+    /// Returns the same without events and expiries, as `--rate` counts.
+    pub(crate) fn requests_per_second(&self) -> f64 {
+        let requests = self
+            .operations
+            .iter()
+            .filter(|done| Kind::is_request(&done.name));
+        self.per_second(sum(requests.map(OpResult::count)))
+    }
+
     /// Divides by the seconds of the measured part; zero for an empty run.
     pub fn per_second(&self, count: u64) -> f64 {
         per(count as f64, self.duration.as_secs_f64()).unwrap_or(0.0)
@@ -550,6 +560,11 @@ impl OpResult {
     /// Returns the number of successful operations.
     pub fn count(&self) -> u64 {
         self.latency.count().saturating_sub(self.timed_out)
+    }
+
+    /// Returns a key that sorts the worst operation first: by errors, and then by p99.
+    pub(crate) fn rank(&self) -> Reverse<(u64, u64)> {
+        Reverse((self.error_count(), self.latency.quantile_ns(0.99)))
     }
 
     /// Adds a timeout to the latencies. Without it, the percentiles would improve when the slowest operations fail.

@@ -27,6 +27,7 @@ pub(crate) struct Evidence {
     /// End of the time that all recordings cover, if that is before the end of the load.
     pub(crate) recorded_until_ns: Option<u64>,
     pub(crate) has_serializable_reads: bool,
+    pub(crate) has_small_values: bool,
     /// Shard of the keys, if it is known.
     pub(crate) shard: Option<u32>,
     /// By endpoint.
@@ -74,14 +75,19 @@ impl Evidence {
     }
 
     pub(crate) fn tail(&self, operations: &[OpResult]) -> Tail {
-        let medians_ns = BTreeMap::from_iter(
-            operations
+        // A kept request has no prefix, so the fastest prefix decides.
+        let median_ns = |kind: Kind| {
+            let own = operations
                 .iter()
-                .map(|done| (Kind::name_in(&done.name), done.latency.quantile_ns(0.5))),
-        );
+                .filter(|done| Kind::name_in(&done.name) == kind.name());
+            own.filter(|done| done.count() > 0)
+                .map(|done| done.latency.quantile_ns(0.5))
+                .min()
+        };
+        let medians_ns = Kind::ALL.map(median_ns);
         let mut peaks = Slowest::spikes(&self.slowest);
         peaks.retain(|peak| {
-            medians_ns.get(peak.kind.name()).is_none_or(|median_ns| {
+            medians_ns[peak.kind as usize].is_none_or(|median_ns| {
                 peak.latency_ns() >= SPIKE_NS_CERTAIN.min(SPIKE_FACTOR * median_ns)
             })
         });
@@ -264,6 +270,17 @@ impl Evidence {
             }
             Some(Origin::Generator(Cause::Cpu)) => own(Cause::Cpu, "a CPU for the generator"),
             Some(Origin::Generator(cause)) => own(cause, "other work of the generator"),
+            // A small write spans turns only at the end of a full one, and is slow only if the next turn comes late.
+            Some(Origin::Member(blame))
+                if blame.cause == Cause::LargeWrite && self.has_small_values =>
+            {
+                let member = self.timeline.name(blame.member);
+                Reason {
+                    cause: Cause::Cpu,
+                    text: format!("a CPU for {member}, unless another client wrote large values"),
+                    member: Some(member),
+                }
+            }
             Some(Origin::Member(blame)) => Reason {
                 cause: blame.cause,
                 member: Some(self.timeline.name(blame.member)),
@@ -372,6 +389,23 @@ mod tests {
                 spike.coincidences.is_empty(),
                 spike.reason.cause != Cause::Unknown
             );
+        }
+    }
+
+    /// Goal: a load of small values is not told to split its writes.
+    #[test]
+    fn small_writes_are_not_large() {
+        let blame = Blame {
+            cause: Cause::LargeWrite,
+            member: Id(1),
+            peer: None,
+        };
+        for (has_small_values, expected) in [(true, Cause::Cpu), (false, Cause::LargeWrite)] {
+            let evidence = Evidence {
+                has_small_values,
+                ..Evidence::default()
+            };
+            assert_eq!(evidence.reason(Some(Origin::Member(blame))).cause, expected);
         }
     }
 

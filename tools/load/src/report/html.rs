@@ -36,7 +36,8 @@ fn section(section: &Section, number: usize) -> Html {
     let heading = html! { @if !section.heading.is_empty() { h2 { (section.heading) } } };
     let blocks = html! {
         @for group in section.blocks.chunk_by(|a, b| has_lines(a) && has_lines(b)) {
-            @for each in group { (block(each, group.len() > 1)) "\n" }
+            @if let [only] = group { (block(only, false)) } @else { div.halves { @for each in group { (block(each, true)) } } }
+            "\n"
         }
     };
     match number <= OPEN_SECTIONS_MAX {

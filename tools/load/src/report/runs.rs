@@ -239,6 +239,21 @@ impl<'a> Shown<'a> {
         self.runs.len() == 1
     }
 
+    /// Returns whether tables begin with the worst rows. Pairs, and runs of one operation, keep their order.
+    fn ranks_operations(&self) -> bool {
+        let results = || self.runs.iter().map(|run| run.result);
+        results().all(|it| it.pairing.is_none()) && results().any(|it| it.operations.len() > 1)
+    }
+
+    /// Returns the operations of all runs, in the order of the tables.
+    fn operations(&self) -> Vec<(&Run<'a>, &'a OpResult)> {
+        let mut rows = self.rows(|run| &run.operations);
+        if self.ranks_operations() {
+            rows.sort_by_cached_key(|(_, done)| done.rank());
+        }
+        rows
+    }
+
     /// Returns the name of a run for the begin of a text, unless it is the only run.
     fn prefix(&self, run: &Run<'_>) -> String {
         match self.single() {
@@ -410,11 +425,8 @@ fn overview(shown: &Shown<'_>) -> Block {
 
 /// Tables of the operations, and of their errors if there are any.
 fn operations(shown: &Shown<'_>) -> Vec<Block> {
-    let rows = shown.rows(|run| {
-        run.operations
-            .iter()
-            .map(|done| (done, done.latency.summary()))
-    });
+    let rows = shown.operations().into_iter();
+    let rows = Vec::from_iter(rows.map(|(run, done)| (run, (done, done.latency.summary()))));
     let mut table = shown
         .table(&rows)
         .name("operation", |(_, (done, _))| done.name.as_str())

@@ -798,3 +798,97 @@ fn multiples_of_a_workload() {
     check(&[10.0, 15.0], "holds at least 1.5 times this workload");
     check(&[-10.0], "does not hold this workload: -10 fails");
 }
+
+/// Returns a run with the puts of `count` prefixes. Each is slower than the one before.
+fn of_prefixes(count: u64) -> RunResult {
+    let mut run = sample("", 1);
+    run.operations = Vec::from_iter((1..=count).map(|number| OpResult {
+        name: format!("put of /{number}/"),
+        ..sample("", number * 1_000).operations.remove(0)
+    }));
+    run
+}
+
+/// Goal: the terminal shows the worst rows, and no chart has more than eight lines.
+#[test]
+fn worst_rows_and_few_lines() {
+    let mut run = of_prefixes(44);
+    run.operations[2].add_error("Unavailable", "gone");
+    let summary = runs::report(std::slice::from_ref(&run)).to_summary();
+    let rows = summary
+        .lines()
+        .filter_map(|line| line.strip_prefix("put of ")?.split(' ').next());
+    assert!(rows.take(3).eq(["/3/", "/44/", "/43/"]), "{summary}");
+    let many = Vec::from_iter((1..=12).map(|number| sample(&number.to_string(), number * 1_000)));
+    for (runs, worst) in [(vec![run], "put of /44/"), (many, "12")] {
+        let page = runs::report(&runs).to_html();
+        let mut charts = page.split("<figure").skip(1);
+        assert!(
+            charts
+                .clone()
+                .all(|it| it.matches("class=\"key\"").count() <= 8)
+        );
+        assert!(
+            charts
+                .next()
+                .expect("a chart")
+                .contains(&format!("</span>{worst}</span>"))
+        );
+    }
+}
+
+/// Goal: sentences count the requests of all prefixes, name no slower request than the table, and name rates without events.
+#[test]
+fn sentences_agree_with_tables() {
+    let reason = Reason {
+        cause: kontiki_stalls::Cause::Disk,
+        member: None,
+        text: "a disk".into(),
+    };
+    let mut run = of_prefixes(2);
+    for (done, ns) in run.operations.iter_mut().zip([5_000_000, 30_000_000]) {
+        done.latency.clear();
+        done.latency.record_many_ns(ns, 100);
+    }
+    let share = TailShare {
+        operation: "put".into(),
+        reason: reason.clone(),
+        share: 0.5,
+        longest_ns: 1,
+    };
+    let spike = Spike {
+        operation: "put".into(),
+        sent_to: None,
+        at_seconds: 1.0,
+        latency_ns: 5_000_000,
+        lateness_ns: 0,
+        reason: Reason {
+            text: "a link".into(),
+            ..reason
+        },
+        coincidences: Vec::new(),
+    };
+    run.tail = Some(Tail {
+        slowest: vec![share],
+        spikes: vec![spike],
+        ..Tail::default()
+    });
+    let text = runs::report(&[run]).to_text();
+    for part in [
+        "1 of the 2 slowest puts waited for a disk",
+        "The highest spike took 5 ms",
+    ] {
+        assert!(text.contains(part), "{text}");
+    }
+
+    let watched = [4, 2].map(|seconds| {
+        let mut run = RunResult {
+            duration: Duration::from_secs(seconds),
+            ..of_prefixes(2)
+        };
+        run.operations[1].name = "watch event of /1/".into();
+        run
+    });
+    let text = runs::report(&watched).to_text();
+    assert!(text.contains(" at 750/s and 1.98 ms at 1,500/s"), "{text}");
+}

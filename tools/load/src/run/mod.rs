@@ -71,6 +71,9 @@ const EDGE_LOOK_NS: u64 = 2_000_000;
 /// Longest time without a success at the end of a complete run.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 
+/// Size from which Kontiki takes a write for large.
+const LARGE_VALUE_BYTES: usize = 16 << 10;
+
 /// Limit up to which a load of deletions raises its number of keys, so that a high rate cannot exhaust the quota.
 const KEYS_TO_DELETE_MAX: u64 = 1_000_000;
 
@@ -394,6 +397,8 @@ pub(crate) fn run_told(
     if spec.reports_members {
         evidence.shard = shard;
         evidence.has_serializable_reads = spec.workload.loads.iter().any(|load| load.serializable);
+        evidence.has_small_values =
+            (spec.workload.loads.iter()).all(|it| it.values.size_max < LARGE_VALUE_BYTES);
         result.tail = Some(evidence.tail(&result.operations));
         let begin_us = (evidence.from_ns / 1_000).cast_signed();
         let end_us = begin_us + result.duration.as_micros() as i64;

@@ -176,10 +176,9 @@ fn obstacle(result: &RunResult, slowest: &OpResult, p99_max: Duration) -> String
 /// and expiries are not requests: a single put may cause a thousand events, which would hide missing responses and slow
 /// requests.
 fn step_figures(operations: &[OpResult]) -> (u64, OpResult) {
-    let follows = [Kind::Event.name(), Kind::Expiry.name()];
     let requests = operations
         .iter()
-        .filter(|operation| !follows.contains(&Kind::name_in(&operation.name)));
+        .filter(|done| Kind::is_request(&done.name));
     // Below 100 samples, p99 is the maximum. With many prefixes, a single slow request would then fail each rate.
     let is_rare =
         |done: &&OpResult| done.latency.count() < 100 && Kind::name_in(&done.name) != done.name;

@@ -112,6 +112,13 @@ impl Kind {
     pub(crate) fn name_in(name: &str) -> &str {
         name.split_once(" of ").map_or(name, |(kind, _)| kind)
     }
+
+    /// Returns whether such a name is that of requests. Events and expiries follow from requests.
+    pub(crate) fn is_request(name: &str) -> bool {
+        ![Kind::Event, Kind::Expiry]
+            .map(Kind::name)
+            .contains(&Kind::name_in(name))
+    }
 }
 
 impl fmt::Display for Kind {

@@ -9,6 +9,8 @@ use super::{Axis, GREY, SERIES_COLOURS, Scale};
 use crate::report::Unit;
 use crate::report::pairs::distinct;
 
+/// Entries of a legend.
+pub const LINES_MAX: usize = 8;
 /// Points of a line up to which each one is marked.
 const MARKED_POINTS_MAX: usize = 8;
 /// Series of dots that get their name in the chart.
@@ -76,6 +78,25 @@ impl LineChart {
             y,
             lines,
         }
+    }
+
+    /// Returns the chart with only its marks and its highest lines; `None` if it has room for all.
+    pub(super) fn limited(&self) -> Option<LineChart> {
+        let mut lines = Vec::from_iter(&self.lines);
+        let height = |line: &Line| match line.stroke {
+            Stroke::Mark => f64::INFINITY,
+            _ => line
+                .points
+                .iter()
+                .fold(0.0, |highest, it| it.1.max(highest)),
+        };
+        lines.sort_by(|a, b| height(b).total_cmp(&height(a)));
+        let names = distinct(lines.iter().map(|line| &line.name));
+        let hidden = names.get(LINES_MAX..).filter(|it| !it.is_empty())?;
+        let mut chart = self.clone();
+        chart.lines.retain(|line| !hidden.contains(&&line.name));
+        chart.title += &format!(" (the highest {LINES_MAX} of {} lines)", names.len());
+        Some(chart)
     }
 
     pub(super) fn draw(&self, width: u32) -> Option<String> {

@@ -16,7 +16,7 @@ pub use axis::{Axis, Scale};
 pub use bars::{Bar, BarChart};
 pub use density::{DensityCell, DensityMap};
 pub use heat::{HeatCell, HeatMap};
-pub use line::{Line, LineChart, Stroke};
+pub use line::{LINES_MAX, Line, LineChart, Stroke};
 pub use ratio::{RatioChart, RatioRow};
 pub use strip::{Strip, StripChart};
 
@@ -60,6 +60,11 @@ impl Chart {
 
     /// Draws the chart with its title and legend. A chart of lines takes half of the page if it `has_neighbour`.
     pub(super) fn to_html(&self, has_neighbour: bool) -> Html {
+        if let Chart::Line(chart) = self
+            && let Some(chart) = chart.limited()
+        {
+            return Chart::Line(chart).to_html(has_neighbour);
+        }
         let (drawing, names) = match self {
             Chart::Line(chart) if has_neighbour => (chart.draw(canvas::NARROW), chart.legend()),
             Chart::Line(chart) => (chart.draw(canvas::WIDE), chart.legend()),

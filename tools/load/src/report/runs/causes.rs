@@ -24,8 +24,14 @@ const CHARTS_MAX: usize = 4;
 /// Says what the slowest requests have waited for, and what to do. Says nothing without a known cause or a spike.
 pub(super) fn advice(shown: &Shown<'_>) -> Option<Block> {
     let main = main_share(shown);
-    let mut sentences = Vec::from_iter(main.map(|(run, done, share)| {
-        let subject = match done.latency.count().div_ceil(100) {
+    let mut sentences = Vec::from_iter(main.map(|(run, share)| {
+        // The shares are of all prefixes together.
+        let subject = match run
+            .result
+            .latency_of(&share.operation)
+            .count()
+            .div_ceil(100)
+        {
             1 => format!("The slowest {}", share.operation),
             few @ ..FEW_REQUESTS => format!(
                 "{:.0} of the {few} slowest {}s",
@@ -54,8 +60,19 @@ pub(super) fn advice(shown: &Shown<'_>) -> Option<Block> {
         } else {
             format!(" ({})", run.name)
         };
+        // A request that is always slow is no spike. Histograms round by up to a percent.
+        let mut requests = shown
+            .rows(|run| &run.operations)
+            .into_iter()
+            .filter(|it| Kind::is_request(&it.1.name));
+        let subject = match requests
+            .any(|it| it.1.latency.max_ns() > spike.latency_ns + spike.latency_ns / 100)
+        {
+            true => "highest spike",
+            false => "slowest request",
+        };
         sentences.push(format!(
-            "The slowest request{place} took {}, and waited for {}.",
+            "The {subject}{place} took {}, and waited for {}.",
             time(spike.latency_ns),
             described(spike)
         ));
@@ -67,7 +84,7 @@ pub(super) fn advice(shown: &Shown<'_>) -> Option<Block> {
 
 /// Returns the largest share of the run and operation with the highest p99, if its cause is known. In a comparison, only
 /// the first side counts.
-fn main_share<'s, 'a>(shown: &'s Shown<'a>) -> Option<(&'s Run<'a>, &'a OpResult, &'a TailShare)> {
+fn main_share<'s, 'a>(shown: &'s Shown<'a>) -> Option<(&'s Run<'a>, &'a TailShare)> {
     let mut rows = shown.rows(slowest_request);
     rows.retain(|(run, _)| run.result.pairing.is_none() || run.group == shown.runs[0].group);
     let (run, done) = rows
@@ -80,7 +97,7 @@ fn main_share<'s, 'a>(shown: &'s Shown<'a>) -> Option<(&'s Run<'a>, &'a OpResult
         .slowest
         .iter()
         .find(|share| share.operation == Kind::name_in(&done.name))?;
-    (share.reason.cause != Cause::Unknown).then_some((run, done, share))
+    (share.reason.cause != Cause::Unknown).then_some((run, share))
 }
 
 fn missing_recordings(run: &RunResult) -> Option<String> {
@@ -102,7 +119,7 @@ fn missing_recordings(run: &RunResult) -> Option<String> {
 }
 
 pub(super) fn table(shown: &Shown<'_>) -> Vec<Block> {
-    let rows = shown.rows(|run| {
+    let mut rows = shown.rows(|run| {
         let mut rows = Vec::new();
         for shares in run
             .tail
@@ -120,6 +137,14 @@ pub(super) fn table(shown: &Shown<'_>) -> Vec<Block> {
         }
         rows
     });
+    if shown.ranks_operations() {
+        rows.sort_by_cached_key(|(run, row)| {
+            let own = run.result.operations.iter();
+            own.filter(|done| Kind::name_in(&done.name) == row.operation)
+                .map(OpResult::rank)
+                .min()
+        });
+    }
     let table = shown
         .table(&rows)
         .name("waited for", |(_, row)| row.reason.text.as_str())

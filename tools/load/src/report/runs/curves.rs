@@ -1,7 +1,7 @@
 //! Percentile curves and time series of runs.
 //!
 //! A single run shows its operations side by side. Several runs show one chart for each operation, with one line for
-//! each run. Long series are drawn from fewer, longer intervals with added histograms, so no percentile is averaged and
+//! each run. Only the worst eight operations are drawn. Long series are drawn from fewer, longer intervals with added histograms, so no percentile is averaged and
 //! no stall is lost.
 
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::{Run, Shown};
 use crate::report::chart::{
-    Axis, DensityCell, DensityMap, Line, LineChart, Scale, Stroke, samples_note,
+    Axis, DensityCell, DensityMap, LINES_MAX, Line, LineChart, Scale, Stroke, samples_note,
 };
 use crate::report::number::{SAMPLES_ABOVE_MIN, TAIL_SAMPLES_MIN};
 use crate::report::pairs::{Comparison, distinct};
@@ -114,9 +114,10 @@ pub(super) fn syncs(shown: &Shown<'_>) -> Vec<Block> {
     charts.take(SYNC_CHARTS_MAX).collect()
 }
 
-/// Draws the number of operations by time and latency, for the first operations.
+/// Draws the number of operations by time and latency, for the worst operations.
 pub(super) fn heat_maps(shown: &Shown<'_>) -> Vec<Block> {
-    let rows = shown.rows(|run| run.operations.iter().filter(|done| !done.series.is_empty()));
+    let mut rows = shown.operations();
+    rows.retain(|(_, done)| !done.series.is_empty());
     let map = |(run, done): &(&Run<'_>, &OpResult)| {
         let columns = shortened(&done.series, run.result.duration, HEAT_COLUMNS_MAX);
         Block::Chart(Chart::Density(DensityMap {
@@ -211,11 +212,11 @@ fn points(series: &[Interval], of: fn(&Interval) -> f64) -> Vec<(f64, f64)> {
     series.iter().map(|it| (middle(it), of(it))).collect()
 }
 
-/// Groups lines into charts.
+/// Groups the worst operations into charts.
 fn charts<'a>(shown: &'a Shown<'a>) -> Vec<(String, Vec<Drawn<'a>>)> {
     if let [run] = &shown.runs[..] {
-        let lines = run.result.operations.iter().enumerate();
-        let drawn = lines.map(|(colour, operation)| Drawn {
+        let lines = shown.operations().into_iter().take(LINES_MAX).enumerate();
+        let drawn = lines.map(|(colour, (_, operation))| Drawn {
             name: operation.name.clone(),
             colour,
             operation,
@@ -225,15 +226,23 @@ fn charts<'a>(shown: &'a Shown<'a>) -> Vec<(String, Vec<Drawn<'a>>)> {
         let title = match &drawn[..] {
             [] => return Vec::new(),
             [only] => only.name.clone(),
-            _ => "all operations".to_owned(),
+            _ if drawn.len() == run.result.operations.len() => "all operations".to_owned(),
+            _ => format!(
+                "the worst {LINES_MAX} of {} operations",
+                run.result.operations.len()
+            ),
         };
         return vec![(title, drawn)];
     }
     let mut charts = Vec::new();
     for point in distinct(shown.runs.iter().map(Run::point)) {
         let here = || shown.runs.iter().filter(move |run| run.point() == point);
-        let operations = here().flat_map(|run| run.result.operations.iter());
-        for name in distinct(operations.map(|operation| operation.name.as_str())) {
+        let operations = shown
+            .operations()
+            .into_iter()
+            .filter(|it| it.0.point() == point);
+        let names = distinct(operations.map(|(_, operation)| operation.name.as_str()));
+        for name in names.into_iter().take(LINES_MAX) {
             let drawn = here().filter_map(|run| {
                 Some(Drawn {
                     name: run.group.clone(),

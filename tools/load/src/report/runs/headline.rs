@@ -146,7 +146,7 @@ fn of_one(run: &RunResult) -> String {
 fn of_unpaired(runs: &[RunResult]) -> String {
     let load = |run: &RunResult| {
         Some((
-            run.rate_per_second(),
+            run.requests_per_second(),
             run.slowest_kind()?.latency.quantile_ns(0.99),
         ))
     };

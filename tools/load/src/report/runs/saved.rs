@@ -1,5 +1,7 @@
 //! Comparison of new runs with saved ones, for `--baseline`.
 
+use std::cmp::Reverse;
+
 use super::settings::{Settings, differences};
 use super::{Run, Shown, curves, stamp, target};
 use crate::report::number::lacks_samples;
@@ -42,6 +44,12 @@ pub(super) fn compare(shown: &Shown<'_>, saved: &[RunResult]) -> Vec<Block> {
             let before = old.operation(&done.name);
             rows.extend(before.map(|before| (run, (done, old, before))));
         }
+    }
+    if shown.ranks_operations() {
+        let p99 = |done: &OpResult| done.latency.quantile_ns(0.99).max(1);
+        rows.sort_by_cached_key(|(_, (done, _, before))| {
+            Reverse(p99(done).saturating_mul(1_000) / p99(before))
+        });
     }
     let mut table = shown
         .table(&rows)

@@ -83,7 +83,7 @@ fn loads(run: &RunResult) -> Vec<Load> {
     if loads.is_empty() && run.partial.is_none() {
         loads.extend(
             run.slowest_kind()
-                .map(|done| (run.rate_per_second(), done.latency.summary())),
+                .map(|done| (run.requests_per_second(), done.latency.summary())),
         );
     }
     let served = loads.into_iter().filter(|(_, all)| all.count > 0);
