@@ -1,17 +1,21 @@
 //! `kontiki-load capture`: observes a cluster, and prints its workload as a file.
 //!
 //! Must never write to the cluster, nor print a value or a record's name. A watch gives the writes of each prefix. Reads,
-//! watchers and leases come from the members' metrics, which know no prefixes, so `model` has to guess.
+//! watchers and leases come from the members' metrics, which know no prefixes. Kontiki also samples them by prefix
+//! (`usage`). For an etcd, `model` has to guess, and `check` tells where the file is off.
 
+mod check;
+mod groups;
 mod model;
 mod names;
 mod prefixes;
+mod usage;
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use kontiki_client::{CallError, Client, ClientError, shown};
-use kontiki_harness::messages::pb::kontiki::{UsageRequest, UsageResponse};
 use kontiki_harness::messages::watch_request::RequestUnion;
 use kontiki_harness::messages::{
     Event, LeaseLeasesResponse, RANGE, RangeResponse, WATCH, WatchProgressRequest, WatchRequest,
@@ -39,8 +43,8 @@ const WAIT_MAX: Duration = Duration::from_millis(500);
 const LAG_MAX: Duration = Duration::from_secs(5);
 /// Time between two readings of the member's revisions, which measure the lag.
 const LAG_INTERVAL: Duration = Duration::from_secs(1);
-/// Rows of Kontiki's list of busy prefixes.
-const BUSY_ROWS: u32 = 1_000;
+/// Time between two readings of Kontiki's samples, which cover at least this time.
+const BUSY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Command line of `kontiki-load capture`.
 #[derive(Debug, clap::Args)]
@@ -51,7 +55,7 @@ pub(crate) struct Spec {
     /// Parts of a key that the file shows at most: 2 keeps /registry/pods/ of /registry/pods/default/web.
     #[arg(long, default_value_t = 2)]
     depth: usize,
-    /// Observes only the keys with this prefix. Reads and leases still count for the whole cluster, and watchers are unknown.
+    /// Observes only the keys with this prefix. Leases, and the reads of an etcd, still count for the whole cluster.
     #[arg(long, default_value = "")]
     prefix: String,
     #[command(flatten)]
@@ -72,6 +76,8 @@ struct Capture<'a> {
     /// Times of the last event, and of the last request for progress.
     heard: Instant,
     asked: Instant,
+    /// Keys at which the capture's own reads begin.
+    own_keys: BTreeSet<Vec<u8>>,
     prefixes: Prefixes,
     totals: Totals,
     /// Reasons why the file is partial.
@@ -91,14 +97,16 @@ pub(crate) fn run(spec: &Spec, stop: &AtomicBool) -> Result<(), Failure> {
         "Target: {survey}\n  It only reads, and adds this load for {:?}:\n  - one watch of all keys{}, which gets each written value and its previous one\n  \
          - one reading of the revisions each second, to end the watch if it lags by {LAG_MAX:?}\n  \
          - at most {} reads of {PAGE_KEYS} keys, one at a time. For each, etcd counts all following keys\n  \
-         - one list of the leases, and two readings of each member's metrics",
+         - one list of the leases, and two readings of each member's metrics\n  \
+         - at a Kontiki, up to {} scans of the sizes as by `kontiki ctl usage`, and its busy lists each minute",
         spec.duration,
         if spec.prefix.is_empty() {
             ""
         } else {
             " with the prefix"
         },
-        PAGES_MAX * spans.len()
+        PAGES_MAX * spans.len(),
+        spec.depth + 1
     ));
     let (prefixes, totals) = (
         Prefixes::new(spec.depth, spec.prefix.len()),
@@ -113,6 +121,7 @@ pub(crate) fn run(spec: &Spec, stop: &AtomicBool) -> Result<(), Failure> {
         ends: Vec::new(),
         heard: Instant::now(),
         asked: Instant::now(),
+        own_keys: BTreeSet::new(),
         prefixes,
         totals,
         gaps: Vec::new(),
@@ -125,13 +134,13 @@ pub(crate) fn run(spec: &Spec, stop: &AtomicBool) -> Result<(), Failure> {
     observed.map_err(|error| format!("cannot capture: {}; {remedy}", shown(&error.to_string())))?;
 
     let (mut gaps, totals) = (capture.gaps, &capture.totals);
-    let named = Named::new(capture.prefixes.all, spec.prefix.len());
-    if capture.prefixes.has_overflowed || named.has_overflowed {
+    let named = Named::new(capture.prefixes.all, spec.prefix.len(), totals.has_sizes);
+    if capture.prefixes.has_overflowed {
         gaps.push(
             "the prefixes beyond the limit count as (other); lower --depth, or add --prefix".into(),
         );
     }
-    let Some(file) = model::file(&named.all, totals, spec.prefix.is_empty()) else {
+    let Some((file, doubts)) = model::file(named, totals, spec.prefix.is_empty()) else {
         gaps.push("no operation was observed; lengthen --duration, or check --prefix".into());
         return Err(gaps.join("; ").into());
     };
@@ -144,13 +153,17 @@ pub(crate) fn run(spec: &Spec, stop: &AtomicBool) -> Result<(), Failure> {
     for gap in &gaps {
         text += &format!("# PARTIAL: {}\n", shown(gap));
     }
+    for doubt in doubts {
+        text += &format!("# CHECK: {doubt}\n");
+        note(format_args!("Check the file: {doubt}"));
+    }
     print(&(text + &file))?;
     let partial = || format!("the file is partial: {}", gaps.join("; ")).into();
     gaps.is_empty().ok_or_else(partial)
 }
 
 /// Cuts the keys with `prefix` where a shard begins or ends, because no request may span two shards.
-fn spans<'a>(prefix: &str, shards: impl Iterator<Item = &'a str>) -> Vec<Span> {
+pub(crate) fn spans<'a>(prefix: &str, shards: impl Iterator<Item = &'a str>) -> Vec<Span> {
     // The shard of `/events/` also has the key `/events`.
     let cuts = shards.flat_map(|shard| {
         let bare = shard.strip_suffix('/').unwrap_or(shard).as_bytes();
@@ -189,6 +202,7 @@ impl Capture<'_> {
             self.totals.lease_count = leases.ok().map(|it| it.leases.len() as u64);
             Ok(())
         })?;
+        self.add_sizes(stop);
         let before = self.metrics();
         let began = Instant::now();
         let watched = access.with_client(&endpoint, CALL_TIME_MAX, |client| {
@@ -219,6 +233,7 @@ impl Capture<'_> {
         let mut earlier: Option<RangeResponse> = None;
         for _ in (0..PAGES_MAX).take_while(|_| !stop.load(Ordering::Relaxed)) {
             let page: RangeResponse = client.call_path(RANGE, &read)?;
+            self.own_keys.insert(read.key.to_vec());
             if let Some(earlier) = &earlier {
                 self.prefixes.add_page(earlier, page.count);
             }
@@ -288,11 +303,15 @@ impl Capture<'_> {
         stop: &AtomicBool,
     ) -> Result<Option<String>, CallError> {
         let began = Instant::now();
-        let mut measured = began;
+        let (mut measured, mut busy_due) = (began, BUSY_INTERVAL);
         while let Some(left) = self.spec.duration.checked_sub(began.elapsed()) {
             if stop.load(Ordering::Relaxed) {
                 self.gaps.push("interrupted".into());
                 break;
+            }
+            if began.elapsed() > busy_due && left > BUSY_INTERVAL / 2 {
+                busy_due += BUSY_INTERVAL;
+                self.totals.own_bytes += self.add_busy(began.elapsed().as_secs_f64());
             }
             let ended = if measured.elapsed() < LAG_INTERVAL {
                 self.receive(client, left.min(WAIT_MAX))?
@@ -421,7 +440,7 @@ impl Capture<'_> {
         })
     }
 
-    /// Adds the counters of the members since `before`, and the prefixes of Kontiki's recent reads.
+    /// Adds the counters of the members since `before`, and then Kontiki's samples.
     fn add_metrics(&mut self, before: &[Option<Metrics>]) {
         let mut counted = Vec::new();
         for (member, pages) in self.survey.up.iter().zip(before.iter().zip(self.metrics())) {
@@ -430,33 +449,14 @@ impl Capture<'_> {
                 && self.totals.add(before, &after)
             {
                 counted.push(member.id());
-                let (prefix, depth) = (self.spec.prefix.clone().into(), self.spec.depth as u32 + 1);
-                let request = UsageRequest {
-                    prefix,
-                    depth,
-                    limit: BUSY_ROWS,
-                    skip_scan: true,
-                    ..UsageRequest::default()
-                };
-                let usage = |client: &mut Client| {
-                    client.call_path::<UsageResponse>("/kontiki.Admin/Usage", &request)
-                };
-                // Ignores errors: etcd lacks this call, and it needs the role root.
-                for row in (self
-                    .access
-                    .with_client(&member.endpoint, CALL_TIME_MAX, usage))
-                .unwrap_or_default()
-                .busy_prefixes
-                {
-                    self.prefixes.add_reads(&row.name, row.reads);
-                }
             }
         }
+        self.add_busy(self.totals.seconds);
         let missing = (self.survey.listed.iter()).filter(|member| !counted.contains(&member.id));
         let missing = Vec::from_iter(missing.map(|member| member.name.clone()));
         if !missing.is_empty() || counted.is_empty() {
             self.gaps.push(format!(
-                "the reads, watchers and leases of the members {missing:?} are missing; name all in --endpoints, and check that they serve /metrics and have not restarted"
+                "the reads, watchers and leases of the members {missing:?} are missing; name all in --endpoints, and check that they have not restarted. If they serve /metrics at other URLs, add --metrics-endpoints"
             ));
         }
     }

@@ -3,11 +3,11 @@
 //! A part of a key may belong to one record, as a token or an address does, and the file must not show it. So a part is
 //! named only if several keys share it, and if it reads like a word. Hidden prefixes count for their nearest named
 //! parent, except the busy ones, which get a number: `/sessions/(1)`. The parts of `--prefix` are always named.
+//! Idle small prefixes count for their parent too.
 
 use std::collections::BTreeMap;
 
-use super::prefixes::Seen;
-use crate::workload::file::PREFIXES_MAX;
+use super::prefixes::{Seen, ratio};
 
 /// Different keys that must have been seen below a named part.
 pub(super) const SHARING_KEYS_MIN: usize = 8;
@@ -21,17 +21,18 @@ const RANDOM_SHARE_MAX: f64 = 0.5;
 const SIBLINGS_MAX: f64 = 200.0;
 /// Share of its parent's writes, written bytes or reads from which a hidden prefix is busy.
 const BUSY_SHARE_MIN: f64 = 0.1;
-/// Fewer writes are only a record's creation and deletion. Fewer reads may be the capture's own, scaled up from a sample.
+/// Fewer writes are only a record's creation and deletion. Fewer reads a second may be a single sample.
 const BUSY_WRITES_MIN: f64 = 3.0;
-const BUSY_READS_MIN: f64 = 1_000.0;
-/// Name of the keys without a named part, and of the prefixes beyond the limit.
+const BUSY_READS_MIN: f64 = 10.0;
+/// Share of the stored bytes below which an idle prefix is folded.
+const SMALL_SHARE_MAX: f64 = 0.01;
+/// Share of the sampled reads below which they are rounding errors.
+const READ_SHARE_MIN: f64 = 1e-6;
+/// Name of the keys without a named part, and of the folded prefixes without a parent.
 const OTHER: &str = "(other)";
 
-/// Entries of the file.
-pub(super) struct Named {
-    pub(super) all: BTreeMap<String, Seen>,
-    pub(super) has_overflowed: bool,
-}
+/// Prefixes of the file, the busiest and the largest first. The last one is [`OTHER`].
+pub(super) struct Named(pub(super) Vec<(String, Seen)>);
 
 /// Returns the beginning of a prefix up to its first part that is no word, and not within the first `given_bytes`.
 pub(super) fn words_of(prefix: &[u8], given_bytes: usize) -> &[u8] {
@@ -110,11 +111,8 @@ fn shown(all: &BTreeMap<Vec<u8>, Seen>, given_bytes: usize) -> Vec<String> {
 
 /// Returns the writes, the written bytes and the reads of a prefix.
 fn activity(seen: &Seen) -> [f64; 3] {
-    [
-        seen.written.count + seen.deletions,
-        seen.written.bytes,
-        seen.reads,
-    ]
+    let writes = seen.writes();
+    [writes.count(), writes.sizes.bytes, seen.reads]
 }
 
 /// Returns whether a prefix stands out of the [`activity`] of its parent.
@@ -126,16 +124,14 @@ fn is_busy(seen: &Seen, [all_writes, all_bytes, all_reads]: [f64; 3]) -> bool {
 }
 
 impl Named {
-    pub(super) fn new(all: BTreeMap<Vec<u8>, Seen>, given_bytes: usize) -> Named {
+    /// `has_sizes` tells whether the cluster has counted the stored bytes.
+    pub(super) fn new(all: BTreeMap<Vec<u8>, Seen>, given_bytes: usize, has_sizes: bool) -> Named {
         let mut parents = BTreeMap::<_, Vec<_>>::new();
         for (name, (prefix, seen)) in shown(&all, given_bytes).into_iter().zip(all) {
             let is_hidden = name.len() < prefix.len();
             parents.entry(name).or_default().push((is_hidden, seen));
         }
-        let mut named = Named {
-            all: BTreeMap::from([(OTHER.into(), Seen::default())]),
-            has_overflowed: false,
-        };
+        let mut named = BTreeMap::<String, Seen>::from([Default::default()]);
         for (parent, below) in parents {
             let sums = [0, 1, 2].map(|at| below.iter().map(|it| activity(&it.1)[at]).sum::<f64>());
             let mut number = 0;
@@ -146,21 +142,72 @@ impl Named {
                 } else {
                     parent.clone()
                 };
-                named.add(name, seen);
+                named.entry(name).or_default().merge(seen);
             }
+        }
+        if !has_sizes {
+            named.values_mut().for_each(Seen::estimate_stored_bytes);
+        }
+        let figures = |seen: &Seen| {
+            let [writes, bytes, reads] = activity(seen);
+            [
+                seen.stored_bytes,
+                writes,
+                bytes,
+                reads,
+                seen.events,
+                seen.list_bytes,
+            ]
+        };
+        let sums: [f64; 6] =
+            std::array::from_fn(|at| named.values().map(|it| figures(it)[at]).sum());
+        let shares = |seen: &Seen| {
+            figures(seen)
+                .into_iter()
+                .zip(sums)
+                .map(|it| ratio(it.0, it.1))
+        };
+        let is_kept = |seen: &Seen| {
+            shares(seen)
+                .zip([SMALL_SHARE_MAX, 0.0, 0.0, READ_SHARE_MIN])
+                .any(|it| it.0 > it.1)
+        };
+        let weight = |seen: &Seen| {
+            if is_kept(seen) {
+                shares(seen).sum()
+            } else {
+                0.0
+            }
+        };
+        let other = named.remove("").expect("it was inserted");
+        let mut all = Vec::from_iter(
+            named
+                .into_iter()
+                .map(|(name, seen)| (weight(&seen), name, seen)),
+        );
+        all.sort_by(|a, b| b.0.total_cmp(&a.0));
+        let kept_count = all.partition_point(|it| it.0 > 0.0);
+        let mut named = Named(
+            all.into_iter()
+                .map(|(_, name, seen)| (name, seen))
+                .collect(),
+        );
+        named.0.push((OTHER.into(), other));
+        while named.0.len() > kept_count + 1 {
+            named.fold_last();
         }
         named
     }
 
-    fn add(&mut self, name: String, seen: Seen) {
-        let has_room = self.all.len() < PREFIXES_MAX || self.all.contains_key(&name);
-        self.has_overflowed |= !has_room;
-        let name = if has_room && !name.is_empty() {
-            name
-        } else {
-            OTHER.into()
-        };
-        self.all.entry(name).or_default().merge(seen);
+    /// Adds the least important prefix to its nearest parent. There must be one beside [`OTHER`].
+    pub(super) fn fold_last(&mut self) {
+        let (name, seen) = self.0.remove(self.0.len() - 2);
+        let parents = self
+            .0
+            .iter_mut()
+            .filter(|it| it.0 == OTHER || name.starts_with(&it.0));
+        let parent = parents.max_by_key(|it| if it.0 == OTHER { 0 } else { it.0.len() });
+        parent.expect("one is the parent of all").1.merge(seen);
     }
 }
 

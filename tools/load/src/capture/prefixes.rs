@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::BuildHasher as _;
 
 use foldhash::fast::FixedState;
+use kontiki_harness::messages::pb::kontiki::Busy;
 use kontiki_harness::messages::{Event, EventType, KeyValue, RangeResponse};
 use zstd::zstd_safe::{CCtx, CParameter, compress_bound};
 
@@ -14,7 +15,7 @@ use super::names::{SHARING_KEYS_MIN, words_of};
 use crate::workload::file::PREFIXES_MAX;
 use crate::workload::messages::prefix_end;
 
-/// Limits of the keys whose updates are counted: of one prefix, and of all.
+/// Limits of the keys whose size and updates are counted: of one prefix, and of all.
 const COUNTED_KEYS_MAX: usize = 50_000;
 const ALL_COUNTED_KEYS_MAX: usize = PREFIXES_MAX * COUNTED_KEYS_MAX;
 /// Limit of prefixes with sums of their own, since each record may have a prefix. Further ones count for a parent.
@@ -22,6 +23,8 @@ const TRACKED_MAX: usize = 20_000;
 /// Prefixes below one parent from which the sample skips those that are no words.
 const SAMPLED_SIBLINGS_MAX: usize = 100;
 const PREFIX_BYTES_MAX: usize = 256;
+/// Size of a read, in keys, from which it is a list.
+const LIST_KEYS_MIN: f64 = 3.0;
 
 pub(super) struct Prefixes {
     depth: usize,
@@ -37,77 +40,176 @@ pub(super) struct Prefixes {
 
 #[derive(Default)]
 pub(super) struct Seen {
-    pub(super) key_count: u64,
+    /// Keys after the last event, and their size with their values. Only Kontiki counts that size.
+    pub(super) key_count: f64,
+    pub(super) stored_bytes: f64,
     /// Hashes of up to [`SHARING_KEYS_MIN`] keys. `key_count` proves no keys, because it is a difference of two reads.
     pub(super) first_keys: BTreeSet<u64>,
-    /// Values of the sample, and written ones.
-    pub(super) stored: Sizes,
-    pub(super) written: Sizes,
+    /// Keys of known size, by their hash.
+    pub(super) keys: BTreeMap<u64, Key>,
+    /// Values of the sample.
+    pub(super) sampled: Sizes,
+    /// Events, by the [`size_class`] of their values.
+    pub(super) written: BTreeMap<u32, Writes>,
+    /// Keys with a lease among all values.
+    pub(super) leased: u64,
+    /// Rates in Kontiki's samples. The lists are among the reads.
+    pub(super) reads: f64,
+    pub(super) events: f64,
+    pub(super) lists: f64,
+    pub(super) list_bytes: f64,
+}
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct Key {
+    pub(super) value_bytes: u32,
+    pub(super) updates: u32,
+    /// Rate in Kontiki's samples.
+    pub(super) reads: f32,
+}
+
+/// Sums over events.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Writes {
+    pub(super) sizes: Sizes,
     pub(super) creations: f64,
     pub(super) deletions: f64,
-    /// Updates, by the hash of their key.
-    pub(super) updates_by_key: BTreeMap<u64, u64>,
     /// Updates that had their previous value, the sum of their differences, and that of their compressed values.
     pub(super) difference_count: f64,
     pub(super) difference_bytes: f64,
     pub(super) updated_compressed_bytes: f64,
-    /// Keys with a lease among all values.
-    pub(super) leased: u64,
-    /// Reads in Kontiki's sample.
-    pub(super) reads: f64,
 }
 
 /// Sums over values.
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct Sizes {
     pub(super) count: f64,
     pub(super) key_bytes: f64,
     pub(super) bytes: f64,
     pub(super) squares: f64,
     pub(super) compressed_bytes: f64,
+    pub(super) largest: f64,
+}
+
+/// Returns half the power of two of a size. Sizes up to 64 B have one class.
+pub(super) fn size_class(value_bytes: f64) -> u32 {
+    (2.0 * value_bytes.max(64.0).log2()) as u32
+}
+
+pub(super) fn ratio(part: f64, whole: f64) -> f64 {
+    if whole > 0.0 { part / whole } else { 0.0 }
+}
+
+fn hash(key: &[u8]) -> u64 {
+    FixedState::default().hash_one(key)
 }
 
 impl Seen {
     /// Adds the sums of another prefix.
     pub(super) fn merge(&mut self, other: Seen) {
         self.key_count += other.key_count;
-        self.stored.merge(&other.stored);
-        self.written.merge(&other.written);
-        self.creations += other.creations;
-        self.deletions += other.deletions;
-        self.updates_by_key.extend(other.updates_by_key);
-        self.difference_count += other.difference_count;
-        self.difference_bytes += other.difference_bytes;
-        self.updated_compressed_bytes += other.updated_compressed_bytes;
+        self.stored_bytes += other.stored_bytes;
+        self.keys.extend(other.keys);
+        self.sampled.merge(&other.sampled);
+        for (class, writes) in other.written {
+            self.written.entry(class).or_default().merge(&writes);
+        }
         self.leased += other.leased;
         self.reads += other.reads;
+        self.events += other.events;
+        self.lists += other.lists;
+        self.list_bytes += other.list_bytes;
+    }
+
+    /// Returns the sums of all sizes.
+    pub(super) fn writes(&self) -> Writes {
+        let mut all = Writes::default();
+        self.written.values().for_each(|it| all.merge(it));
+        all
+    }
+
+    /// Returns the mean size of a key without its value.
+    pub(super) fn key_bytes(&self) -> f64 {
+        let sizes = match self.sampled.count > 0.0 {
+            true => self.sampled,
+            false => self.writes().sizes,
+        };
+        ratio(sizes.key_bytes, sizes.count)
+    }
+
+    /// Sets `stored_bytes` as if each key of unknown size had the median of the known keys at rest.
+    pub(super) fn estimate_stored_bytes(&mut self) {
+        let has_resting = self.keys.values().any(|key| key.updates == 0);
+        let typical = (self.keys.values()).filter(|key| key.updates == 0 || !has_resting);
+        let mut sizes = Vec::from_iter(typical.map(|key| key.value_bytes));
+        sizes.sort_unstable();
+        let median = f64::from(*sizes.get(sizes.len() / 2).unwrap_or(&0));
+        self.stored_bytes = self.known_bytes() + self.unknown_count() * (self.key_bytes() + median);
+    }
+
+    /// Returns the size of the known keys and their values.
+    pub(super) fn known_bytes(&self) -> f64 {
+        let values = self.keys.values().map(|key| f64::from(key.value_bytes));
+        values.sum::<f64>() + self.keys.len() as f64 * self.key_bytes()
+    }
+
+    pub(super) fn unknown_count(&self) -> f64 {
+        (self.key_count - self.keys.len() as f64).max(0.0)
     }
 
     fn add_key(&mut self, key: &[u8]) -> &mut Seen {
         if self.first_keys.len() < SHARING_KEYS_MIN {
-            self.first_keys.insert(FixedState::default().hash_one(key));
+            self.first_keys.insert(hash(key));
         }
         self
     }
 }
 
+impl Writes {
+    pub(super) fn merge(&mut self, other: &Writes) {
+        self.sizes.merge(&other.sizes);
+        self.creations += other.creations;
+        self.deletions += other.deletions;
+        self.difference_count += other.difference_count;
+        self.difference_bytes += other.difference_bytes;
+        self.updated_compressed_bytes += other.updated_compressed_bytes;
+    }
+
+    pub(super) fn count(&self) -> f64 {
+        self.sizes.count + self.deletions
+    }
+
+    pub(super) fn updates(&self) -> f64 {
+        self.sizes.count - self.creations
+    }
+}
+
 impl Sizes {
-    fn merge(&mut self, other: &Sizes) {
+    /// Returns the sums of `count` equal values.
+    pub(super) fn of(count: f64, key_bytes: f64, size: f64, compressed_bytes: f64) -> Sizes {
+        Sizes {
+            count,
+            key_bytes: count * key_bytes,
+            bytes: count * size,
+            squares: count * size * size,
+            compressed_bytes: count * compressed_bytes,
+            largest: size,
+        }
+    }
+
+    pub(super) fn merge(&mut self, other: &Sizes) {
         self.count += other.count;
         self.key_bytes += other.key_bytes;
         self.bytes += other.bytes;
         self.squares += other.squares;
         self.compressed_bytes += other.compressed_bytes;
+        self.largest = self.largest.max(other.largest);
     }
 
     /// Returns the compressed size.
     fn add(&mut self, pair: &KeyValue) -> f64 {
         let (size, compressed) = (pair.value.len() as f64, compressed_bytes(&pair.value, &[]));
-        self.count += 1.0;
-        self.key_bytes += pair.key.len() as f64;
-        self.bytes += size;
-        self.squares += size * size;
-        self.compressed_bytes += compressed;
+        self.merge(&Sizes::of(1.0, pair.key.len() as f64, size, compressed));
         compressed
     }
 }
@@ -233,53 +335,82 @@ impl Prefixes {
     /// Adds the page that [`Self::next_page`] saw last. The keys after it were skipped, except the last `following_count`.
     pub(super) fn add_page(&mut self, page: &RangeResponse, following_count: i64) {
         for pair in &page.kvs {
-            let seen = self.of(self.prefix_of(&pair.key).0).add_key(&pair.key);
-            seen.key_count += 1;
+            let seen = self.add_size(&pair.key, pair.value.len(), 0);
+            seen.key_count += 1.0;
             seen.leased += u64::from(pair.lease != 0);
-            seen.stored.add(pair);
+            seen.sampled.add(pair);
         }
-        let skipped = (page.count - page.kvs.len() as i64 - following_count).max(0) as u64;
-        self.of(&self.skipped.clone()).key_count += skipped;
+        let skipped = (page.count - page.kvs.len() as i64 - following_count).max(0);
+        self.of(&self.skipped.clone()).key_count += skipped as f64;
+    }
+
+    /// Notes the size of a key's value, within the limits. Returns the sums of its prefix.
+    pub(super) fn add_size(&mut self, key: &[u8], value_bytes: usize, updates: u32) -> &mut Seen {
+        let (prefix, hash) = (self.prefix_of(key).0, hash(key));
+        let has_room = self.counted_key_count < ALL_COUNTED_KEYS_MAX;
+        let keys = &mut self.of(prefix).keys;
+        let is_new = !keys.contains_key(&hash);
+        if !is_new || has_room && keys.len() < COUNTED_KEYS_MAX {
+            let known = keys.entry(hash).or_default();
+            known.value_bytes = value_bytes as u32;
+            known.updates = known.updates.saturating_add(updates);
+            self.counted_key_count += usize::from(is_new);
+        }
+        self.of(prefix).add_key(key)
     }
 
     pub(super) fn add_event(&mut self, event: &Event) {
         let Some(pair) = &event.kv else { return };
-        let may_count = self.counted_key_count < ALL_COUNTED_KEYS_MAX;
-        let seen = self.of(self.prefix_of(&pair.key).0).add_key(&pair.key);
+        let previous_bytes = event.prev_kv.as_ref().map_or(0, |it| it.value.len()) as f64;
         if event.r#type() == EventType::Delete {
-            seen.deletions += 1.0;
+            let seen = self.of(self.prefix_of(&pair.key).0).add_key(&pair.key);
+            seen.key_count -= 1.0;
+            seen.stored_bytes -= pair.key.len() as f64 + previous_bytes;
+            let writes = seen.written.entry(size_class(previous_bytes)).or_default();
+            writes.deletions += 1.0;
+            let was_known = seen.keys.remove(&hash(&pair.key)).is_some();
+            self.counted_key_count -= usize::from(was_known);
             return;
         }
-        let compressed = seen.written.add(pair);
+        let size = pair.value.len() as f64;
+        let seen = self.add_size(&pair.key, pair.value.len(), u32::from(pair.version > 1));
         seen.leased += u64::from(pair.lease != 0);
-        let counted_before = seen.updates_by_key.len();
+        let writes = seen.written.entry(size_class(size)).or_default();
+        let compressed = writes.sizes.add(pair);
         if pair.version == 1 {
-            seen.creations += 1.0;
-        } else if may_count && seen.updates_by_key.len() < COUNTED_KEYS_MAX {
-            *seen
-                .updates_by_key
-                .entry(FixedState::default().hash_one(&pair.key))
-                .or_default() += 1;
+            writes.creations += 1.0;
+            seen.key_count += 1.0;
+            seen.stored_bytes += pair.key.len() as f64 + size;
+        } else if let Some(previous) = &event.prev_kv {
+            writes.difference_count += 1.0;
+            writes.difference_bytes += compressed_bytes(&pair.value, &previous.value);
+            writes.updated_compressed_bytes += compressed;
+            seen.stored_bytes += size - previous_bytes;
         }
-        if let Some(previous) = &event.prev_kv {
-            seen.difference_count += 1.0;
-            seen.difference_bytes += compressed_bytes(&pair.value, &previous.value);
-            seen.updated_compressed_bytes += compressed;
-        }
-        self.counted_key_count += seen.updates_by_key.len() - counted_before;
     }
 
-    /// Adds reads of a key, or of a longer prefix. A prefix without keys is left out.
-    pub(super) fn add_reads(&mut self, name: &[u8], count: u64) {
-        let longer = [name, b"k"].concat();
-        let (prefix, _) = self.prefix_of(&longer);
-        let is_tracked = self.all.contains_key(prefix);
-        if let Some(seen) = self.all.get_mut(if is_tracked {
-            prefix
-        } else {
-            words_of(prefix, self.given_bytes)
-        }) {
-            seen.reads += count as f64;
+    /// Returns the sums to which the keys below `prefix` count.
+    pub(super) fn below(&mut self, prefix: &[u8]) -> &mut Seen {
+        self.of(self.prefix_of(&[prefix, b"k"].concat()).0)
+    }
+
+    /// Adds a busy key of a Kontiki, with `weight` for each call. A list counts for its first key, and so does each further
+    /// leg of a list, but without a read.
+    pub(super) fn add_busy_key(&mut self, row: &Busy, weight: f64) {
+        let seen = self.below(&row.name);
+        let mean = ratio(seen.stored_bytes, seen.key_count);
+        let key = seen.keys.get_mut(&hash(&row.name));
+        let size = (key.as_ref()).map_or(mean, |key| {
+            row.name.len() as f64 + f64::from(key.value_bytes)
+        });
+        let (reads, others) = (row.reads as f64, (row.writes + row.watch_events) as f64);
+        let read_bytes = row.bytes as f64 - others * size;
+        if (reads > 0.0 || others == 0.0) && size > 0.0 && read_bytes > LIST_KEYS_MIN * size * reads
+        {
+            seen.lists += weight * reads;
+            seen.list_bytes += weight * read_bytes;
+        } else if let Some(key) = key {
+            key.reads += (weight * reads) as f32;
         }
     }
 }

@@ -48,6 +48,7 @@ pub enum Method {
     Timeouts,
     SetTimeouts,
     Shards,
+    Usage,
 }
 
 impl Method {
@@ -68,6 +69,7 @@ impl Method {
             Method::Timeouts => "/kontiki.Admin/Timeouts",
             Method::SetTimeouts => "/kontiki.Admin/SetTimeouts",
             Method::Shards => "/kontiki.Admin/Shards",
+            Method::Usage => "/kontiki.Admin/Usage",
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Workload files: their runs, and their capture from Kontiki and from etcd.
 
+use std::collections::BTreeMap;
 use std::io::{Read as _, copy};
 use std::net::{SocketAddr, TcpStream};
 use std::process::Child;
@@ -41,7 +42,7 @@ fn with_file(cluster: Cluster) -> Cluster {
 }
 
 /// Returns the number at the beginning of a key's value in the entry of a prefix; zero if the key is missing.
-fn figure(file: &str, prefix: &str, key: &str) -> f64 {
+pub(super) fn figure(file: &str, prefix: &str, key: &str) -> f64 {
     let entry = file
         .split("- prefix: ")
         .find(|it| it.starts_with(&format!("{prefix:?}")));
@@ -57,7 +58,7 @@ fn figure(file: &str, prefix: &str, key: &str) -> f64 {
 }
 
 /// Ends a capture as Ctrl-C does, and returns its file.
-fn interrupt(capture: Child) -> String {
+pub(super) fn interrupt(capture: Child) -> String {
     kill_process(Pid::from_child(&capture), Signal::INT).expect("it runs");
     String::from_utf8(capture.wait_with_output().expect("it ends").stdout).expect("text")
 }
@@ -145,7 +146,12 @@ fn captures_a_running_workload() {
         let count = |name| run.count_of(name) as f64;
         let per_second = (other("put") + other("txn")) / count("put");
         let conflicts: u64 = run.operations.iter().map(|done| done.conflicts).sum();
-        let reads = pods("get") + other("get") + pods("range") + other("range");
+        let names = file
+            .split("- prefix: ")
+            .filter_map(|it| it.split('"').nth(1));
+        let reads: f64 = names
+            .map(|it| figure(&file, it, "get") + figure(&file, it, "range"))
+            .sum();
         for (found, expected, tolerance) in [
             (
                 (pods("put") + pods("txn")) / per_second,
@@ -240,6 +246,8 @@ fn captures_name_no_record() {
     put(&keys);
     let (capture, _lines) = started(&mut cluster.load("capture --duration 10m"), "Watching");
     put(&keys[..100]);
+    // The file would fold idle prefixes.
+    put(&[5_000, 5_200, 5_210, keys.len() - 1].map(|at| keys[at].clone()));
     for _ in 0..30 {
         put(&keys[100..101]);
     }
@@ -247,11 +255,11 @@ fn captures_name_no_record() {
     let names = file
         .lines()
         .filter_map(|line| line.strip_prefix("  - prefix: "));
-    let found = Vec::from_iter(
-        names
-            .map(|name| name.trim_matches('"'))
-            .map(|name| (name, figure(&file, name, "keys"))),
-    );
+    let mut found = BTreeMap::<_, f64>::new();
+    for name in names.map(|name| name.trim_matches('"')) {
+        let prefix = name.split(' ').next().expect(name);
+        *found.entry(prefix).or_default() += figure(&file, name, "keys");
+    }
     let expected = [
         ("/sessions/", 5_000.0),
         ("/sessions/(1)", 1.0),
@@ -260,7 +268,7 @@ fn captures_name_no_record() {
         ("/usual/pods/", 10.0),
         ("users/", 30.0),
     ];
-    assert_eq!(found, expected, "{file}");
+    assert_eq!(found, expected.into(), "{file}");
     assert_eq!(file.matches("PARTIAL").count(), 1, "{file}");
     std::fs::write(cluster.members.home().join("w.yaml"), &file).expect("written");
     cluster.measure("run w.yaml --total 10 --saturate");

@@ -1,6 +1,7 @@
 //! The program against running members of Kontiki, as a user runs it.
 
 mod access;
+mod captures;
 mod causes;
 mod failover;
 mod files;
