@@ -1,18 +1,18 @@
-//! Limits of a benchmark's writes to a cluster that is in use. Pure. Without the metrics of the quota, no write is allowed.
+//! Limits of a benchmark's writes. Pure. Without the metrics of the quota, no write is allowed.
 
 use std::time::Duration;
 
 use crate::wire::{Metrics, metrics};
 
-/// The puts take at most this part of the free quota and budget.
-const FREE_DIVISOR: f64 = 10.0;
+/// Parts of the free quota and budget that the writes may take, with their names: of a cluster in use, and of an unused one.
+pub(super) const SHARES: [(f64, &str); 2] = [(0.1, "a tenth"), (0.75, "three quarters")];
 /// Part of the remaining puts that one rate may take, so that the later ones can still narrow the result.
 const STEP_DIVISOR: f64 = 4.0;
 /// Shortest time of one rate, with its warm-up.
 const STEP_TIME_MIN: Duration = Duration::from_millis(1_200);
 
-/// Returns the bytes that the benchmark may add at a member.
-pub(super) fn bytes_max(page: &Metrics) -> Option<u64> {
+/// Returns the bytes that a member has room for.
+pub(super) fn free_bytes(page: &Metrics) -> Option<u64> {
     // With shards, each has a series.
     let free = |limit: &str, used: &str| {
         let pairs = page.series(limit).zip(page.series(used));
@@ -23,7 +23,7 @@ pub(super) fn bytes_max(page: &Metrics) -> Option<u64> {
         "etcd_mvcc_db_total_size_in_bytes",
     )?;
     let budget = free("kontiki_memory_budget_bytes", "kontiki_memory_used_bytes");
-    Some((quota.min(budget.unwrap_or(quota)) / FREE_DIVISOR) as u64)
+    Some(quota.min(budget.unwrap_or(quota)) as u64)
 }
 
 /// Returns whether a member keeps a fixed number of revisions; `None` if it does not tell.
@@ -36,9 +36,10 @@ pub(super) fn compacts_by_revision(page: &Metrics) -> Option<bool> {
 
 /// Space of a workload, in puts of `--value-size`.
 pub(super) struct Cost {
-    /// Each rate writes the keys anew.
     pub(super) fill_puts: u64,
     pub(super) puts_per_operation: f64,
+    /// Part of that which stays after a compaction, because the keys are new.
+    pub(super) kept_per_operation: f64,
 }
 
 impl Cost {
@@ -49,7 +50,6 @@ impl Cost {
         rate: f64,
         wanted: Duration,
     ) -> Option<Duration> {
-        let puts_left = puts_left.checked_sub(self.fill_puts)?;
         let rate = rate * self.puts_per_operation;
         let seconds_left = puts_left as f64 / rate;
         let time = Duration::from_secs_f64((seconds_left / STEP_DIVISOR).min(wanted.as_secs_f64()));
@@ -69,14 +69,14 @@ mod tests {
 
     /// Goal: the fullest limit counts, and a missing or exceeded one allows nothing.
     #[test]
-    fn tenth_of_the_free_room() {
-        let check = |page: &str, expected| assert_eq!(bytes_max(&Metrics(page.into())), expected);
+    fn free_room() {
+        let check = |page: &str, expected| assert_eq!(free_bytes(&Metrics(page.into())), expected);
         let quota = "etcd_server_quota_backend_bytes 9000\netcd_mvcc_db_total_size_in_bytes 1000\n";
         let budget = |used| {
             format!("{quota}kontiki_memory_budget_bytes 5000\nkontiki_memory_used_bytes {used}\n")
         };
-        check(quota, Some(800));
-        check(&budget(2_000), Some(300));
+        check(quota, Some(8_000));
+        check(&budget(2_000), Some(3_000));
         check(&budget(6_000), Some(0));
         check("etcd_server_quota_backend_bytes 9000\n", None);
     }
@@ -104,6 +104,7 @@ mod tests {
         let cost = Cost {
             fill_puts: 0,
             puts_per_operation: 1.0,
+            kept_per_operation: 0.0,
         };
         while let Some(time) = cost.step_time(left, rate, Duration::from_secs(6)) {
             left = left.checked_sub(puts_in(rate, time)).expect("it fits");

@@ -1,5 +1,6 @@
 //! Comparison of a benchmark with a saved one: the results, and each disk, link, build or setting that differs.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
@@ -13,6 +14,9 @@ use crate::report::number::time;
 use crate::report::runs::Settings;
 use crate::report::{Block, Table};
 use crate::result::{parse, read_whole};
+
+/// Operations of a workload that are compared: those whose p99 has grown most.
+const OPERATIONS_MAX: usize = 3;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Baseline {
@@ -50,6 +54,24 @@ impl Baseline {
             ),
             row("highest rate", both.map(|it| it.found.shown_rate())),
         ];
+        if let [Some(old), Some(new)] = both.map(|it| it.found.workload_run())
+            && old.load() == new.load()
+        {
+            let p99s = new.operations.iter().filter_map(|done| {
+                let both = [old.operation(&done.name)?, done];
+                Some((
+                    &done.name,
+                    both.map(|it| it.latency.quantile_ns(0.99).max(1)),
+                ))
+            });
+            let mut p99s = Vec::from_iter(p99s);
+            p99s.sort_by_key(|(_, [old, new])| Reverse(new.saturating_mul(1_000) / old));
+            let worst = p99s.into_iter().take(OPERATIONS_MAX);
+            rows.splice(
+                ..0,
+                worst.map(|(name, ns)| row(&format!("p99, {name}"), ns.map(|ns| Some(time(ns))))),
+            );
+        }
         // A setting that one side does not tell is no difference.
         let [old, new] = both.map(facts);
         let changed = new.into_iter().filter_map(|(name, new)| {

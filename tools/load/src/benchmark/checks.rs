@@ -8,6 +8,7 @@ use kontiki_harness::messages::DeleteRangeResponse;
 
 use super::allowance::Cost;
 use super::site::{self, Site};
+use super::unused::Unused;
 use super::{CALL_TIME_MAX, KEY_BYTES, KEYS, Link, Prepared, RATE_DEFAULT, allowance};
 use crate::flags::Failure;
 use crate::generators::{GENERATORS_MAX, Generators, Place, Session};
@@ -64,18 +65,20 @@ impl Prepared<'_> {
     /// Finds the limit of writes, and checks that the load takes no history away.
     fn check_room(&mut self) -> Result<(), Failure> {
         let spec = self.spec;
+        self.unused = Unused::find(&self.load, &self.survey);
+        let (share, share_name) = self.share();
         self.bytes_max = u64::MAX;
         let mut builds = BTreeSet::new();
         for member in &self.survey.up {
             let (name, page) = (&member.name, self.load.access.metrics(&member.endpoint));
-            let bytes_max = page.as_ref().and_then(allowance::bytes_max).ok_or_else(|| {
-                format!("cannot read the free quota in the metrics of {name}; use `kontiki-load put`, which may fill most of it")
+            let free_bytes = page.as_ref().and_then(allowance::free_bytes).ok_or_else(|| {
+                format!("cannot read the free quota in the metrics of {name}; add --metrics-endpoints, or use `kontiki-load put`, which may fill most of it")
             })?;
-            self.bytes_max = self.bytes_max.min(bytes_max);
+            self.bytes_max = self.bytes_max.min((share * free_bytes as f64) as u64);
             builds.extend(page.as_ref().and_then(|page| Some(metrics::build(page)?.1)));
             let doubt = match page.as_ref().and_then(allowance::compacts_by_revision) {
                 Some(false) => continue,
-                _ if spec.push_out_history || spec.compact => continue,
+                _ if spec.push_out_history || self.compacts() => continue,
                 Some(true) => "compacts by revision, so the puts would",
                 None => "does not tell whether it compacts by revision. If it does, the puts",
             };
@@ -98,25 +101,29 @@ impl Prepared<'_> {
             self.workload.as_ref().unwrap_or(&self.load.workload),
             self.puts_max,
         );
-        if self.workload.is_some() && !spec.compact {
+        if self.workload.is_some() && !self.compacts() {
             puts_left -=
                 puts_left.min(allowance::puts_in(RATE_DEFAULT, spec.duration.mul_f64(1.2)));
         }
-        if self
-            .cost(workload)
-            .step_time(puts_left, self.first_rate(), spec.duration)
+        let cost = self.cost(workload);
+        let after_fill = puts_left.checked_sub(cost.fill_puts);
+        if after_fill
+            .and_then(|left| cost.step_time(left, self.first_rate(), spec.duration))
             .is_none()
         {
             let room = Unit::Bytes.format(self.bytes_max as f64);
             let remedy = match spec.fail_leader {
                 true => "compact the cluster, raise its quota, or omit --fail-leader",
+                false if self.workload.is_some() && self.unused.is_some() => {
+                    "raise the quota, or lower `keys` in the file"
+                }
                 false if self.workload.is_some() => {
-                    "compact the cluster, raise its quota, or use `kontiki-load run --ramp`"
+                    "raise the quota, use `kontiki-load run --ramp`, or use a cluster without keys and history"
                 }
                 false => "compact the cluster, or lower --rate or --value-size",
             };
             return Err(format!(
-                "a tenth of the free quota and budget is {room}, which is too little; {remedy}"
+                "the limit of writes, {share_name} of the free quota and budget, is {room}, which is too little; {remedy}"
             )
             .into());
         }
@@ -127,19 +134,21 @@ impl Prepared<'_> {
     pub(super) fn cost(&self, workload: &WorkloadSpec) -> Cost {
         let put_bytes = |size| run::put_bytes(&self.survey.target.program, size as u64) as f64;
         let unit_bytes = put_bytes(KEY_BYTES + self.spec.value_size);
-        let (mut fill_bytes, mut operation_bytes) = (0.0, 0.0);
+        let (mut fill_bytes, mut operation_bytes, mut kept_bytes) = (0.0, 0.0, 0.0);
         for load in &workload.loads {
             let [deletion, put] =
                 [0, load.values.size_max].map(|size| put_bytes(load.keys.key_bytes() + size));
             // Each key is also deleted in the end.
             fill_bytes += (load.keys.count * u64::from(load.fill)) as f64 * (put + deletion);
             fill_bytes += (load.leases * u64::from(load.does(Kind::Renew))) as f64 * deletion;
+            let growth = load.weight(Kind::Create) - load.weight(Kind::Delete);
+            kept_bytes += (growth.max(0.0) + load.weight(Kind::Expiry)) * (put + deletion);
             for (kind, weight) in load.mix.iter().filter(|(kind, _)| kind.writes()) {
                 operation_bytes += weight
                     * match kind {
                         Kind::Put | Kind::Txn => put,
-                        // A load that only deletes first writes a key for each deletion.
-                        Kind::Delete if !load.only_deletes() => deletion,
+                        // Otherwise a deletion takes a filled key, which is written again before the next rate.
+                        Kind::Delete if growth >= 0.0 => deletion,
                         _ => put + deletion,
                     };
             }
@@ -147,6 +156,7 @@ impl Prepared<'_> {
         Cost {
             fill_puts: (fill_bytes / unit_bytes).ceil() as u64,
             puts_per_operation: operation_bytes / workload.weight_sum() / unit_bytes,
+            kept_per_operation: kept_bytes / workload.weight_sum() / unit_bytes,
         }
     }
 

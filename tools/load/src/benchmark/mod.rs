@@ -1,7 +1,8 @@
 //! `kontiki-load benchmark`: measures a deployed cluster and its hosts, and writes one report.
 //!
 //! The cluster may be in production. So `Prepared::new` changes nothing, and finds every wrong host and missing program before
-//! the user is asked. Must never compact, fail a member or load a disk without the flag for it, nor exceed its allowance.
+//! the user is asked. Must never discard another client's history, fail a member or load a disk without the flag for it, nor
+//! exceed its allowance.
 
 mod allowance;
 mod baseline;
@@ -11,6 +12,7 @@ mod report;
 mod site;
 #[cfg(test)]
 pub(crate) mod tests;
+mod unused;
 mod verdict;
 
 use std::path::PathBuf;
@@ -25,6 +27,7 @@ pub use self::baseline::Baseline;
 pub(crate) use self::baseline::read;
 pub use self::report::{Benchmark, Link, Preflight};
 use self::site::Site;
+use self::unused::Unused;
 use crate::cluster::usual_kontiki;
 use crate::connect::ConnectFlags;
 use crate::experiment::{Found as _, Origin, Outcome, check_stop};
@@ -34,12 +37,16 @@ use crate::output::note;
 use crate::report::number::{counted, listed, time};
 use crate::report::pairs::distinct;
 use crate::report::{Facts, Unit};
+use crate::result::RunResult;
 use crate::run::{self, RunError, RunSpec, Survey, whole_ns};
 use crate::shape::{RATE_MAX, RampSpec, Shape};
 use crate::workload::{PREFIX_DEFAULT, PrefixLoad, WorkloadSpec, file};
 
 /// Directory of the results, unless a flag names another place.
 pub(crate) const OUT_DEFAULT: &str = "kontiki-benchmark";
+
+/// Limit of a search that the user has set.
+pub(crate) const RATE_MAX_LIMIT: &str = "--rate-max";
 
 const RATE_DEFAULT: f64 = 500.0;
 const CALL_TIME_MAX: Duration = Duration::from_secs(5);
@@ -50,6 +57,8 @@ const KEY_BYTES: usize = 40;
 const VALUE_BYTES_MAX: usize = 1 << 20;
 /// Puts that may be in flight at the lowest rates.
 const IN_FLIGHT_MIN: usize = 256;
+const USED_MEANWHILE: &str = "Another client has written meanwhile, or the cluster could not be checked for that. So the \
+                              history of the last rate stays, and counts against the quota until you compact.";
 /// Duration of each of the two measurements of preflight.
 const DISK_SECONDS: u32 = 3;
 
@@ -119,7 +128,9 @@ pub(crate) struct Prepared<'a> {
     /// Load of the search, in place of the puts.
     workload: Option<WorkloadSpec>,
     generator_names: Vec<String>,
-    /// A tenth of the free quota and budget, and the puts of the rates that fit into it.
+    /// Set while only the benchmark uses the cluster.
+    unused: Option<Unused>,
+    /// Its share of the free quota and budget, and the puts of the rates that fit into that.
     bytes_max: u64,
     puts_max: u64,
     /// Links and preflights.
@@ -194,12 +205,23 @@ impl<'a> Prepared<'a> {
             load,
             workload: of_file,
             generator_names: Vec::new(),
+            unused: None,
             bytes_max: 0,
             puts_max: 0,
             found: Benchmark::default(),
         };
         prepared.check()?;
         Ok(prepared)
+    }
+
+    /// Returns the part of the free room that the writes may take, and its name.
+    fn share(&self) -> (f64, &'static str) {
+        allowance::SHARES[usize::from(self.unused.is_some())]
+    }
+
+    /// Returns whether each rate is followed by a compaction.
+    fn compacts(&self) -> bool {
+        self.spec.compact || self.unused.is_some()
     }
 
     /// Returns the first rate of the search.
@@ -251,21 +273,26 @@ impl<'a> Prepared<'a> {
             "  keys:     {}, deleted afterwards",
             self.load.workload.prefix
         ));
-        let when = if spec.compact {
+        let when = if self.compacts() {
             " between two compactions"
         } else {
             ""
         };
         note(format_args!(
-            "  writes:   at most {}{when}, or {}: a tenth of the free quota and budget.\n            \
+            "  writes:   at most {}{when}, or {}: {} of the free quota and budget.\n            \
              They count against both until the next compaction.",
             counted(self.puts_max, "put"),
-            Unit::Bytes.format(self.bytes_max as f64)
+            Unit::Bytes.format(self.bytes_max as f64),
+            self.share().1
         ));
         for (applies, line) in [
             (
                 self.client_hosts().is_some(),
                 "  secrets:  those hosts get the certificate of root, in memory only",
+            ),
+            (
+                self.unused.is_some(),
+                "  history:  the cluster is unused, so it is compacted after each rate. A write of another client ends that, and the search.",
             ),
             (
                 spec.compact,
@@ -296,9 +323,18 @@ impl<'a> Prepared<'a> {
         let (started, mut found) = (Timestamp::now(), std::mem::take(&mut self.found));
         self.load_disks(&mut found, stop)?;
         let keys = Restore::keys(&self.connect, &self.load.workload.prefix)?;
-        let loaded = self.load_rates(&mut found, stop);
+        let mut unused = self.unused.take();
+        let was_unused = unused.is_some();
+        let loaded = self.load_rates(&mut found, &mut unused, stop);
         self.load.generators = None;
-        let deleted = keys.end();
+        let deleted = keys.end().and_then(|()| {
+            if unused.is_some_and(|mut it| it.still_holds()) || self.spec.compact {
+                self.compact()?;
+            } else if was_unused {
+                found.omitted.push(USED_MEANWHILE.into());
+            }
+            Ok(())
+        });
         // An incomplete search is no reason to leave out the other steps.
         let finished = match found.is_empty() || deleted.is_err() {
             true => Ok(()),
@@ -334,8 +370,13 @@ impl<'a> Prepared<'a> {
         Ok(())
     }
 
-    /// Searches for the highest rate, within the limit of writes.
-    fn load_rates(&self, found: &mut Benchmark, stop: &Arc<AtomicBool>) -> Result<(), Failure> {
+    /// Searches for the highest rate, within the limit of writes. Clears `unused` if the cluster no longer is.
+    fn load_rates(
+        &self,
+        found: &mut Benchmark,
+        unused: &mut Option<Unused>,
+        stop: &Arc<AtomicBool>,
+    ) -> Result<(), Failure> {
         let spec = self.spec;
         let ramp = RampSpec {
             start_rate: self.first_rate(),
@@ -344,18 +385,33 @@ impl<'a> Prepared<'a> {
             precision: 0.1,
             p99_max: spec.p99_max,
         };
-        let (mut puts_left, mut lowest) = (self.puts_max, None);
-        let mut measure = |load: &RunSpec, rate: f64, is_first: bool| {
-            if spec.compact && lowest.is_some() {
+        let compacts = spec.compact || unused.is_some();
+        // The keys of the load stay until the end. Each rate creates the same further ones.
+        let (mut puts_left, mut fill_puts, mut created_puts) = (self.puts_max, 0, 0);
+        let mut firsts = Vec::<RunResult>::new();
+        let mut measure = |load: &mut RunSpec, rate: f64, is_first: bool| {
+            if unused.take_if(|it| !it.still_holds()).is_some() {
+                found.limit = Some("a write of another client".into());
+                let why = "the cluster is no longer unused; repeat the command";
+                return match load.workload.loads[0].is_filled {
+                    true => Ok(None),
+                    false => Err(RunError::Preparation(why.into())),
+                };
+            }
+            if compacts && !firsts.is_empty() {
                 self.compact().map_err(RunError::Preparation)?;
-                puts_left = self.puts_max;
+                puts_left = self.puts_max.saturating_sub(fill_puts + created_puts);
             }
             let cost = self.cost(&load.workload);
+            if !load.workload.loads[0].is_filled {
+                fill_puts += cost.fill_puts;
+                puts_left = puts_left.saturating_sub(cost.fill_puts);
+            }
             // A sixth is for the warm-up.
             let wanted = spec.duration.mul_f64(if is_first { 2.4 } else { 1.2 });
             let step_time = cost.step_time(puts_left, rate, wanted);
             found.limit = match step_time {
-                None if spec.compact => {
+                None if compacts => {
                     Some("the limit of writes. Lower --value-size, or raise the quota".into())
                 }
                 None => Some("the limit of writes. With --compact, higher rates have room".into()),
@@ -364,8 +420,11 @@ impl<'a> Prepared<'a> {
             let Some(step_time) = step_time else {
                 return Ok(None);
             };
-            puts_left -=
-                cost.fill_puts + allowance::puts_in(rate * cost.puts_per_operation, step_time);
+            puts_left -= allowance::puts_in(rate * cost.puts_per_operation, step_time);
+            created_puts = created_puts.max(allowance::puts_in(
+                rate * cost.kept_per_operation,
+                step_time,
+            ));
             (load.workload.check_leases(rate, step_time.as_secs_f64()))
                 .map_err(RunError::Preparation)?;
             // More in flight would only lengthen the queue in which other clients wait.
@@ -382,30 +441,32 @@ impl<'a> Prepared<'a> {
                 ..load.clone()
             };
             let run = run::run(&step, stop)?;
-            if lowest.is_none() || is_first && self.workload.is_none() {
-                lowest = Some(run.clone());
+            (load.workload.loads.iter_mut()).for_each(|it| it.is_filled = true);
+            if is_first || firsts.is_empty() {
+                // A repeated rate replaces its first attempt.
+                firsts.pop_if(|earlier| earlier.label == run.label);
+                firsts.push(run.clone());
             }
             Ok(Some((run, step)))
         };
         let mut load = self.load.clone();
         if let Some(workload) = &self.workload {
             // The floor of the hardware needs plain puts.
-            measure(&load, spec.rate().min(RATE_DEFAULT), false)?;
+            measure(&mut load, spec.rate().min(RATE_DEFAULT), false)?;
             (load.workload, load.label) = (workload.clone(), "workload".to_owned());
         }
         let best = run::search(ramp, true, stop, |rate| match rate >= ramp.start_rate {
-            true => measure(&load, rate, rate == ramp.start_rate),
+            true => measure(&mut load, rate, rate == ramp.start_rate),
             false => Ok(None),
         })?;
-        found
-            .runs
-            .extend(lowest.filter(|lowest| lowest.started != best.started));
+        firsts.retain(|first| first.started != best.started);
+        found.runs = firsts;
         if best
             .steps
             .iter()
             .any(|it| it.held && it.offered_per_second >= ramp.rate_max)
         {
-            found.limit = Some("--rate-max".into());
+            found.limit = Some(RATE_MAX_LIMIT.into());
         }
         let best = found.runs.push_mut(best);
         match &best.partial {
@@ -429,9 +490,6 @@ impl<'a> Prepared<'a> {
         stop: &AtomicBool,
     ) -> Result<(), Failure> {
         check_stop(stop)?;
-        if self.spec.compact {
-            self.compact()?;
-        }
         if self.survey.up.len() > 1 {
             match self.tune() {
                 Ok(advice) => found.timeouts = Some(advice),

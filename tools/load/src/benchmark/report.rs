@@ -20,7 +20,7 @@ const TYPICAL: &str = "A typical put at the leader, at the first rate";
 /// Findings of a benchmark. `report` and `--baseline` can also read its file as a result of ordinary runs.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Benchmark {
-    /// The lowest rate, and the highest that held. The last run has the steps of all rates.
+    /// The lowest rate of puts, that of a workload, and the highest that held. The last run has the steps of all rates.
     pub runs: Vec<RunResult>,
     /// Words that complete "the search ended at", if higher rates may hold.
     pub limit: Option<String>,
@@ -116,6 +116,8 @@ impl Found for Benchmark {
             .concat()
         };
         let mut blocks = self.verdict().map_or_else(unknown, |it| it.blocks());
+        // With a workload, the texts about plain puts follow its figures.
+        blocks.retain(|it| self.workload_run().is_none() || matches!(it, Block::Warning(_)));
         blocks.extend(self.rack_risk.clone().map(Block::Warning));
         blocks.extend(self.runs.last().and_then(runs::obstacles));
         // The outcome tells of an early end.
@@ -141,17 +143,29 @@ impl Found for Benchmark {
         if !self.label.is_empty() {
             report.title = format!("{}: {}", self.label, report.title);
         }
+        let workload = self.workload_run();
+        if let Some(run) = workload {
+            let rate = run.workload.rate().unwrap_or_default();
+            let scale = match run
+                .workload
+                .stated_rate
+                .is_some_and(|it| format!("{it:.0}/s") == rate)
+            {
+                true => "scale 1".to_owned(),
+                false => rate.to_owned(),
+            };
+            report.lead(
+                format!("Latency by prefix, at {scale}"),
+                runs::latencies(run),
+            );
+        }
         report.lead(
             "Compared with the baseline",
             self.baseline.iter().flat_map(Baseline::blocks).collect(),
         );
-        let verdict = self.verdict();
-        report.lead(TYPICAL, verdict.iter().flat_map(parts).collect());
-        report.lead(runs::MEMBERS, Vec::from_iter(self.members()));
-        report.push(
-            "Floor and expected p50, for each leader and loss",
-            verdict.iter().flat_map(cases).collect(),
-        );
+        if workload.is_none() {
+            self.show_puts(report);
+        }
         let mut sections = runs::report(&self.runs).sections.into_iter();
         let opening = sections.next().map(|it| it.blocks).unwrap_or_default();
         let (charts, texts): (Vec<_>, Vec<_>) = opening
@@ -189,6 +203,9 @@ impl Found for Benchmark {
         let causes = (texts.into_iter())
             .filter(|it| matches!(it, Block::Text(_)) && Some(it) != told.as_ref());
         report.push(runs::SLOWEST, causes.chain(take(runs::SLOWEST)).collect());
+        if workload.is_some() {
+            self.show_puts(report);
+        }
         let links = Table::of(&self.links)
             .name("from", |link| link.from.as_str())
             .name("to", |link| link.to.as_str())
@@ -218,6 +235,32 @@ impl Benchmark {
         for run in self.runs.iter_mut().filter(|_| !label.is_empty()) {
             run.label = format!("{label} {}", run.label);
         }
+    }
+
+    /// Adds the sections about plain puts. Beside a workload, they are no part of the summary.
+    fn show_puts(&self, report: &mut Report) {
+        let (verdict, leads) = (self.verdict(), self.workload_run().is_none());
+        let mut typical = Vec::from_iter(verdict.iter().flat_map(parts));
+        let texts = verdict.iter().filter(|_| !leads).flat_map(Verdict::blocks);
+        typical.extend(texts.filter(|it| matches!(it, Block::Text(_))));
+        report.add(TYPICAL.into(), typical, leads);
+        report.add(runs::MEMBERS.into(), Vec::from_iter(self.members()), leads);
+        report.push(
+            "Floor and expected p50, for each leader and loss",
+            verdict.iter().flat_map(cases).collect(),
+        );
+    }
+
+    /// Returns the first rate of a workload. A result of 0.5.0 has only its highest.
+    pub(crate) fn workload_run(&self) -> Option<&RunResult> {
+        self.runs
+            .iter()
+            .find(|run| run.workload.stated_rate.is_some())
+    }
+
+    /// Returns the run whose latencies `--require` bounds.
+    pub(crate) fn guarded_run(&self) -> Option<&RunResult> {
+        self.workload_run().or(self.runs.first())
     }
 
     /// Returns the operations per second of the highest rate that held.

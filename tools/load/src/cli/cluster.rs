@@ -18,9 +18,6 @@ pub(super) fn benchmark(
         files,
         ..RunOutputs::default()
     };
-    if spec.workload.is_some() {
-        guard.check_for_workload()?;
-    }
     let saved = guard.baseline(false, &outputs)?;
     let saved = saved.map(|path| benchmark::read(&path)).transpose()?;
     let prepared = benchmark::Prepared::new(spec)?;
@@ -31,7 +28,7 @@ pub(super) fn benchmark(
     let mut outcome = prepared.measure(failover, &stop_at_signals()?)?;
     let found = &mut outcome.found;
     found.set_label(&guard.label);
-    found.unmet = guard.check_benchmark(found, saved.as_ref().map(|it| &it.found));
+    guard.check_benchmark(found, saved.as_ref().map(|it| &it.found));
     outcome.found.baseline = saved.map(|saved| benchmark::Baseline::of(&outcome, &saved));
     deliver(&outcome, &outputs.files)
 }

@@ -1,11 +1,11 @@
-//! Flags that guard a result, and the bounds of `--require`, such as `p99<2ms`, `put:rate>=1000` or `p99<1.2x`.
+//! Flags that guard a result, and the bounds of `--require`, such as `p99<2ms`, `put:rate>=1000`, `/app/:p99<5ms` or `p99<1.2x`.
 
 use std::cmp::Ordering;
 use std::path::PathBuf;
 use std::str::FromStr;
 
 use super::outputs::RunOutputs;
-use crate::benchmark::Benchmark;
+use crate::benchmark::{Benchmark, RATE_MAX_LIMIT};
 use crate::flags::{Failure, duration};
 use crate::report::Unit;
 use crate::report::pairs::distinct;
@@ -21,7 +21,7 @@ pub(super) struct Guard {
     /// Name of this run in tables and legends.
     #[arg(long, default_value = "")]
     pub(super) label: String,
-    /// Returns exit code 1 unless a bound is met, such as 'p99<2ms' or 'put:rate>=1000'. A factor, as in 'p99<1.2x',
+    /// Returns exit code 1 unless a bound is met, such as 'p99<2ms', 'put:rate>=1000' or '/registry/pods/:p99<5ms'. A factor, as in 'p99<1.2x',
     /// is relative to --baseline or --against. May be repeated.
     #[arg(long, value_name = "BOUND", value_delimiter = ',')]
     pub(super) require: Vec<Requirement>,
@@ -50,56 +50,20 @@ impl Guard {
         Ok(Some(path))
     }
 
-    /// Fails for a bound of the first rate. A benchmark of a workload has only plain puts there.
-    pub(super) fn check_for_workload(&self) -> Result<(), Failure> {
-        let is_unfit =
-            |bound: &&Requirement| !matches!(bound.figure, Figure::Rate | Figure::AfterLoss);
-        match self.require.iter().find(is_unfit) {
-            Some(Requirement { text, .. }) => Err(format!(
-                "with --workload, --require takes only rate and after-loss, not {text}; limit the latency with --p99-max"
-            ).into()),
-            None => Ok(()),
+    /// Adds the violations to a benchmark. `rate` means the highest rate that held. All other figures are measured at
+    /// the first rate: that of the workload, if there is one.
+    pub(super) fn check_benchmark(&self, found: &mut Benchmark, saved: Option<&Benchmark>) {
+        for bound in &self.require {
+            let unmet = bound.violations_of_benchmark(found, saved, 1.0);
+            if unmet.is_empty() || !bound.is_beyond_limit(found, saved) {
+                found.unmet.extend(unmet);
+            } else {
+                let text = &bound.text;
+                found.omitted.push(format!(
+                    "{text} is neither met nor missed, because the search ended early."
+                ));
+            }
         }
-    }
-
-    /// Returns the violations of a benchmark. `rate` means the highest rate that held. All other figures are measured at
-    /// the first rate.
-    pub(super) fn check_benchmark(
-        &self,
-        found: &Benchmark,
-        saved: Option<&Benchmark>,
-    ) -> Vec<String> {
-        let violations = |bound: &Requirement| {
-            let is_rate = matches!(bound.figure, Figure::Rate);
-            let both = [
-                Some(found),
-                saved.filter(|old| found.is_comparable(old, is_rate)),
-            ];
-            let (name, [own, old], missing) = match (bound.figure, bound.kind) {
-                (Figure::Rate, kind) if kind.is_none() || found.highest_rate().is_none() => (
-                    "the search",
-                    both.map(|it| it?.highest_rate()),
-                    "no rate held",
-                ),
-                (Figure::AfterLoss, None | Some(Kind::Put)) => (
-                    "put",
-                    both.map(|it| Some(it?.after_loss_ns()? as f64)),
-                    NO_AFTER_LOSS,
-                ),
-                _ => {
-                    let [own, old] = both.map(|it| {
-                        if is_rate {
-                            it?.runs.last()
-                        } else {
-                            it?.runs.first()
-                        }
-                    });
-                    return own.map_or_default(|own| bound.violations(own, old));
-                }
-            };
-            Vec::from_iter(bound.violation(name, own.ok_or(missing), old))
-        };
-        self.require.iter().flat_map(violations).collect()
     }
 }
 
@@ -109,6 +73,8 @@ pub(super) struct Requirement {
     text: String,
     /// `None` for every kind of operation in the run.
     kind: Option<Kind>,
+    /// Begin of the names of a workload's prefixes; empty for all.
+    prefix: String,
     figure: Figure,
     wanted: Ordering,
     allows_equal: bool,
@@ -200,11 +166,77 @@ impl Figure {
 }
 
 impl Requirement {
+    /// Describes the violations of a benchmark, as if its highest rate were `factor` times as high.
+    fn violations_of_benchmark(
+        &self,
+        found: &Benchmark,
+        saved: Option<&Benchmark>,
+        factor: f64,
+    ) -> Vec<String> {
+        let is_rate = matches!(self.figure, Figure::Rate);
+        let both = [
+            Some(found),
+            saved.filter(|old| found.is_comparable(old, is_rate)),
+        ];
+        let is_of_all = self.kind.is_none() && self.prefix.is_empty();
+        let (name, [own, old], missing) = match (self.figure, self.kind) {
+            (Figure::Rate, _) if is_of_all || found.highest_rate().is_none() => (
+                "the search",
+                both.map(|it| it?.highest_rate()),
+                "no rate held",
+            ),
+            (Figure::AfterLoss, None | Some(Kind::Put)) => (
+                "put",
+                both.map(|it| Some(it?.after_loss_ns()? as f64)),
+                NO_AFTER_LOSS,
+            ),
+            _ => {
+                let [own, old] = both.map(|it| {
+                    if is_rate {
+                        it?.runs.last()
+                    } else {
+                        it?.guarded_run()
+                    }
+                });
+                let is_alike = |old: &&RunResult| {
+                    is_rate || old.is_clean() && own.is_some_and(|own| own.load() == old.load())
+                };
+                return own.map_or_default(|own| {
+                    self.scaled(factor).violations(own, old.filter(is_alike))
+                });
+            }
+        };
+        Vec::from_iter(self.scaled(factor).violation(name, own.ok_or(missing), old))
+    }
+
+    fn scaled(&self, factor: f64) -> Requirement {
+        Requirement {
+            bound: self.bound / factor,
+            ..self.clone()
+        }
+    }
+
+    /// Returns whether a rate that the search could not try would meet the bound. A bound above `--rate-max` is an error
+    /// of the flags, and stays missed.
+    fn is_beyond_limit(&self, found: &Benchmark, saved: Option<&Benchmark>) -> bool {
+        let Some([Some(held), missed]) = found.runs.last().map(RunResult::knee) else {
+            return false;
+        };
+        let factor =
+            missed.map_or(f64::INFINITY, |it| it.offered_per_second) / held.offered_per_second;
+        matches!(self.figure, Figure::Rate)
+            && (found.limit.as_deref())
+                .is_some_and(|limit| self.is_relative || limit != RATE_MAX_LIMIT)
+            && self
+                .violations_of_benchmark(found, saved, factor)
+                .is_empty()
+    }
+
     /// Describes each operation of the run that violates the bound.
     fn violations(&self, run: &RunResult, reference: Option<&RunResult>) -> Vec<String> {
         let is_meant = |done: &&OpResult| {
-            self.kind
-                .is_none_or(|kind| kind.name() == Kind::name_in(&done.name))
+            let (kind, prefix) = done.name.split_once(" of ").unwrap_or((&done.name, ""));
+            self.kind.is_none_or(|own| own.name() == kind) && prefix.starts_with(&self.prefix)
         };
         let meant: Vec<_> = run.operations.iter().filter(is_meant).collect();
         if meant.is_empty() {
@@ -261,9 +293,13 @@ impl FromStr for Requirement {
         let (left, right) = text
             .split_once(['<', '>'])
             .ok_or("expected a bound such as 'p99<2ms' or 'put:rate>=1000', in quotes")?;
-        let (kind, name) = match left.split_once(':') {
-            Some((operation, name)) => (Some(kind(operation.trim())?), name),
-            None => (None, left),
+        let (kind, prefix, name) = match left.rsplit_once(':').map(|it| (it.0.trim(), it.1)) {
+            None => (None, "", left),
+            Some((of, name)) => match of.split_once(" of ") {
+                Some((operation, prefix)) => (Some(kind(operation)?), prefix, name),
+                None if of.contains(['/', '(']) => (None, of, name),
+                None => (Some(kind(of)?), "", name),
+            },
         };
         let figure = figure(name.trim()).ok_or(
             "expected a percentile such as p99.9, or mean, max, rate, errors, misses, conflicts or after-loss",
@@ -289,6 +325,7 @@ impl FromStr for Requirement {
         Ok(Requirement {
             text: text.trim().to_owned(),
             kind,
+            prefix: prefix.to_owned(),
             figure,
             wanted: if text.contains('<') {
                 Ordering::Less
@@ -306,7 +343,7 @@ fn kind(name: &str) -> Result<Kind, String> {
     let known = Kind::ALL.into_iter().find(|kind| kind.name() == name);
     known.ok_or_else(|| {
         format!(
-            "{name:?} is none of the operations {}",
+            "{name:?} is none of the operations {}, and no prefix with a slash",
             Kind::ALL.map(Kind::name).join(", ")
         )
     })
@@ -347,7 +384,8 @@ mod tests {
     fn unmet(bound: &str, change: impl Fn(&mut Benchmark, &mut Benchmark)) -> String {
         let (mut new, mut old) = (released().found, released().found);
         change(&mut new, &mut old);
-        guard(bound).check_benchmark(&new, Some(&old)).concat()
+        guard(bound).check_benchmark(&mut new, Some(&old));
+        new.unmet.concat()
     }
 
     /// Goal: a benchmark whose first rate ended early is the reference of no figure.
@@ -381,7 +419,7 @@ mod tests {
         assert!(against("workload 0b with 9 keys, 1000/s").contains("has no reference"));
     }
 
-    /// Goal: `rate` counts all operations of a rate that held. With a workload, no bound is checked on plain puts instead.
+    /// Goal: `rate` counts all operations of a rate that held.
     #[test]
     fn bounds_of_a_workload() {
         let mixed = |bound| {
@@ -395,11 +433,73 @@ mod tests {
         for bound in ["rate>1", "put:rate>1"] {
             assert!(unmet(bound, |new, _| new.runs[1].steps.clear()).ends_with("no rate held"));
         }
-        let is_taken = |bound| guard(bound).check_for_workload().is_ok();
-        assert_eq!(
-            ["rate>1", "after-loss<1s", "p99<1s", "errors<1"].map(is_taken),
-            [true, true, false, false]
-        );
+    }
+
+    /// Goal: a search that its own limit has ended misses a bound only if a rate below that bound has failed.
+    #[test]
+    fn own_limit_is_no_missed_bound() {
+        let check =
+            |bound: &str, limit: Option<&str>, failed_rate: Option<f64>, is_missed: bool| {
+                let text = unmet(bound, |new, old| {
+                    new.limit = limit.map(str::to_owned);
+                    let mut step = new.runs[1].steps[1].clone();
+                    old.limit = None;
+                    old.runs[1].steps[1].achieved_per_second = 2_000.0;
+                    (step.held, step.offered_per_second) = (false, failed_rate.unwrap_or(0.0));
+                    new.runs[1].steps.extend(failed_rate.map(|_| step));
+                });
+                assert_eq!(
+                    !text.is_empty(),
+                    is_missed,
+                    "{bound}, {limit:?}, {failed_rate:?}: {text}"
+                );
+            };
+        let writes = Some("the limit of writes");
+        for bound in ["rate>=0.8x", "rate>=1600"] {
+            check(bound, writes, None, false);
+            check(bound, writes, Some(2_000.0), false);
+            check(bound, writes, Some(1_500.0), true);
+            check(bound, None, Some(2_000.0), true);
+        }
+        check("put:rate>=1600", writes, None, false);
+        check("rate>=0.8x", Some(RATE_MAX_LIMIT), None, false);
+        check("rate>=1600", Some(RATE_MAX_LIMIT), None, true);
+        check("p50<1ns", writes, None, true);
+    }
+
+    /// Goal: a prefix selects its groups at the first rate of a workload. A saved run at another rate is no reference.
+    #[test]
+    fn bounds_by_prefix() {
+        let with = |found: &mut Benchmark, summary: &str, pods_ms: u64| {
+            let mut run = RunResult::begin("");
+            (run.workload.stated_rate, run.workload.summary) = (Some(1.0), summary.into());
+            for (name, ms) in [
+                ("put of /a:b/ (9 B)", pods_ms),
+                ("get of /a:b/", 1),
+                ("put of /c/", 1),
+            ] {
+                let done = run.operations.push_mut(OpResult::new(name));
+                done.latency.record_ns(ms * 1_000_000);
+            }
+            found.runs.insert(1, run);
+        };
+        let check = |bound, saved_summary| {
+            unmet(bound, |new, old| {
+                with(new, "1/s", 2);
+                with(old, saved_summary, 1);
+            })
+        };
+        for missed in ["/a:b/:p99<1.5x", "put of /a:b/:p99<1.5x", "p99<1.5ms"] {
+            assert!(
+                check(missed, "1/s").contains("put of /a:b/ (9 B) has 2"),
+                "{missed}"
+            );
+        }
+        for met in ["/c/:p99<1.5x", "get of /a:b/:p99<1.5x"] {
+            assert_eq!(check(met, "1/s"), "");
+            assert!(check(met, "8/s").contains("has no reference"));
+        }
+        assert!(check("/d/:p99<1s", "1/s").contains("no such operation"));
     }
 
     /// Goal: a factor is never met by comparison with another load, a partial run, or unwanted errors.

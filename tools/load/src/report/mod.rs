@@ -95,7 +95,7 @@ impl Report {
         self.add(heading.into(), blocks, true);
     }
 
-    fn add(&mut self, heading: String, mut blocks: Vec<Block>, leads: bool) {
+    pub(crate) fn add(&mut self, heading: String, mut blocks: Vec<Block>, leads: bool) {
         // Blocks that come from another report bring its note.
         blocks.retain(|block| !matches!(block, Block::Text(text) if text == MARK_NOTE));
         let has_marks = |block: &Block| matches!(block, Block::Table(table) if table.has_marks());

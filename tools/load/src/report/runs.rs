@@ -151,6 +151,12 @@ pub fn report_beside(runs: &[RunResult], saved: &[RunResult]) -> Report {
     report
 }
 
+/// Returns the tables and the percentile curves of a run's operations.
+pub(crate) fn latencies(run: &RunResult) -> Vec<Block> {
+    let shown = Shown::new(std::slice::from_ref(run));
+    [operations(&shown), curves::percentiles(&shown)].concat()
+}
+
 fn title(runs: &[RunResult], comparisons: &[Comparison]) -> String {
     let count = counted(runs.len() as u64, "run");
     match (runs, comparisons) {

@@ -58,7 +58,7 @@ pub(crate) use ramp::search;
 pub use record::{RecordClock, RecordSpec};
 pub(crate) use successes::whole_ns;
 pub use successes::{Gap, SuccessCounter};
-pub(crate) use target::{Reached, Survey};
+pub(crate) use target::{Reached, Survey, UNIMPLEMENTED};
 
 /// Limit of messages that wait for the main thread.
 const NOTES_MAX: usize = 64;

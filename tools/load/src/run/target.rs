@@ -15,7 +15,7 @@ use crate::wire::{Access, CallError, Endpoint, Method, address, metrics};
 use super::{RunError, RunSpec};
 
 /// gRPC code of a missing method.
-const UNIMPLEMENTED: u32 = 12;
+pub(crate) const UNIMPLEMENTED: u32 = 12;
 
 /// Result of the search.
 #[derive(Clone, Debug)]

@@ -9,6 +9,8 @@ use std::thread::spawn;
 use kontiki_harness::client::{Client, block_on};
 use kontiki_harness::messages::{PutRequest, RequestOp, TXN, TxnRequest, TxnResponse, request_op};
 use kontiki_harness::server::{etcd_program, free_listener, kontiki_program};
+use kontiki_load::benchmark::Benchmark;
+use kontiki_load::experiment::Outcome;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::hosts::started;
@@ -82,6 +84,57 @@ fn runs_by_prefix() {
     assert!((60..140).contains(&run.count_of("lease renew of <b>=1+1")));
     let all = exits(0, cluster.kontiki("ctl get --prefix").arg(""));
     assert_eq!(all, "/pods/1\nmine\n");
+}
+
+/// Goal: on an unused cluster, a benchmark has room for keys of a fifth of the quota, and writes them once. Its report opens
+/// with the prefixes, and it leaves no history, so that it can be repeated.
+#[test]
+fn workload_on_an_unused_cluster() {
+    for program in [kontiki_program(), etcd_program()] {
+        let cluster =
+            Cluster::start_program(&program, 1, false, &["--quota-backend-bytes=8000000"]);
+        let file = "prefixes: [{prefix: /pods/, keys: 160, value-size: 10KB, txn: 10/s}, {prefix: /b/, keys: 1, get: 10/s}]";
+        std::fs::write(cluster.members.home().join("w.yaml"), file).expect("written");
+        let line = "benchmark --workload w.yaml --yes --duration 1s --p99-max 1m";
+        let text = exits(
+            0,
+            &mut cluster.load(&format!("{line} --rate-max 40 --out good")),
+        );
+        contains(&text, "holds at least 2 times this workload");
+        let report = cluster.read("good/summary.txt");
+        let (opening, rest) = report
+            .split_once("\n\nLatency by prefix, at scale 1\n")
+            .expect(&report);
+        assert!(
+            !opening.contains("A typical put") && rest.contains("txn of /pods/"),
+            "{report}"
+        );
+        // The rates add about 75 writes, and a repeated rate 25 more. Each further fill would add 160.
+        assert!(
+            (161..390).contains(&cluster.metric("etcd_mvcc_put_total")),
+            "{text}"
+        );
+        let outcome: Outcome<Benchmark> =
+            serde_json::from_str(&cluster.read("good/result.json")).expect("a result");
+        let swaps = &outcome.found.runs[2].operations[0];
+        assert!(2 * swaps.conflicts < swaps.count(), "{report}");
+        let floor = cluster.metric("etcd_debugging_mvcc_compact_revision");
+        assert_eq!(
+            floor,
+            cluster.metric("etcd_debugging_mvcc_current_revision")
+        );
+        if program == kontiki_program() {
+            let flags = "--rate-max 40 --baseline good --require /b/:p99<1e6x,/pods/:p99<1e-6x";
+            let text = exits(1, &mut cluster.load(&format!("{line} {flags}")));
+            contains(&text, "/pods/:p99<1e-6x is not met: txn of /pods/ has");
+            assert!(!text.contains("1e6x is not met"), "{text}");
+        }
+        // History alone makes it a cluster in use.
+        exits(0, &mut cluster.kontiki("ctl put k 1"));
+        exits(0, &mut cluster.kontiki("ctl del k"));
+        let text = exits(1, &mut cluster.load(&format!("{line} --push-out-history")));
+        contains(&text, "a tenth of the free quota");
+    }
 }
 
 /// Goal: the printed workload of a subcommand runs as a file, and a wrong file sends nothing.

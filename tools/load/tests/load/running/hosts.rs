@@ -1,6 +1,7 @@
 //! Generators behind ssh, and the benchmark of a cluster without an inventory.
 
-use std::io::{BufRead as _, BufReader, Lines, Read as _};
+use std::io::{BufRead as _, BufReader, Lines, Read as _, Write as _};
+use std::net::TcpStream;
 use std::process::{Child, ChildStderr, Command, Stdio};
 
 use kontiki_harness::server::{etcd_program, kontiki_program};
@@ -415,11 +416,13 @@ fn benchmark_spares_the_history() {
         "--auto-compaction-retention=100",
     ];
     let cluster = Cluster::start_with(1, false, &flags);
+    exits(0, &mut cluster.kontiki("ctl put used 1"));
     contains(
         &exits(1, &mut benchmark(&cluster, "--yes")),
         "m1 compacts by revision",
     );
     let etcd = Cluster::start_program(&etcd_program(), 1, false, &[]);
+    exits(0, &mut etcd.kontiki("ctl put used 1"));
     contains(
         &exits(1, &mut benchmark(&etcd, "--yes")),
         "does not tell whether it compacts by revision",
@@ -433,6 +436,45 @@ fn benchmark_spares_the_history() {
     assert!(
         report.contains("A put to the leader takes") && !report.contains("Where the time goes")
     );
+}
+
+/// Goal: a write of another client ends the search on an unused cluster, and its history stays, also if its key is gone.
+#[test]
+fn benchmark_yields_to_another_client() {
+    let cluster = Cluster::start(1);
+    let (child, _lines) = started(&mut benchmark(&cluster, "--yes --rate 20"), "holds");
+    let put = exits(0, &mut cluster.kontiki("ctl put other 1 -w fields"));
+    exits(0, &mut cluster.kontiki("ctl del other"));
+    let text = String::from_utf8(child.wait_with_output().expect("it ends").stdout).expect("text");
+    contains(&text, "ended at a write of another client");
+    contains(&text, "the history of the last rate stays");
+    let revision = put
+        .lines()
+        .find_map(|line| line.strip_prefix("\"Revision\" : "));
+    let get = format!("ctl get other --rev {}", revision.expect(&put));
+    assert_eq!(exits(0, &mut cluster.kontiki(&get)), "other\n1\n");
+    assert_eq!(key_count(&cluster), 0);
+}
+
+/// Goal: a v2 key, or a key in another shard, makes a cluster one in use.
+#[test]
+fn benchmark_sees_all_keys() {
+    let plan = |cluster: &Cluster| exits(1, &mut benchmark(cluster, ""));
+    let cluster = Cluster::start_with(1, false, &["--shard-prefixes=/a/"]);
+    contains(&plan(&cluster), "the cluster is unused");
+    exits(0, &mut cluster.kontiki("ctl put /a/1 1"));
+    contains(&plan(&cluster), "a tenth of the free");
+
+    let cluster = Cluster::start_with(1, false, &["--enable-v2"]);
+    contains(&plan(&cluster), "the cluster is unused");
+    let mut socket = TcpStream::connect(cluster.members.addresses()[0]).expect("a connection");
+    let put = b"PUT /v2/keys/a?value=1 HTTP/1.0\r\nContent-Length: 0\r\n\r\n";
+    socket.write_all(put).expect("sent");
+    contains(
+        &std::io::read_to_string(socket).expect("a response"),
+        "201 Created",
+    );
+    contains(&plan(&cluster), "a tenth of the free");
 }
 
 /// Goal: a flag that needs an inventory, and a user that may not write, are rejected before the plan.
