@@ -95,7 +95,7 @@ fn errors_into_a_closed_pipe() {
     }
 }
 
-const COMMANDS: &str = "ctl local-cluster gateway preflight deploy explain tune read-mode backup restore inspect verify \
+const COMMANDS: &str = "ctl local-cluster gateway preflight deploy explain tune quota read-mode backup history undo restore inspect verify \
                         recover completion manual version help";
 
 /// Goal: the help lists the commands first, then each flag of a member that has an effect.

@@ -27,6 +27,8 @@ const PAGE_KEYS_MAX: i64 = 32_768;
 /// Size for which the next page is planned, and size above which it is requested again with fewer keys.
 const PAGE_BYTES: usize = 8 << 20;
 const PAGE_BYTES_MAX: u64 = 128 << 20;
+/// More than an etcd counts for the largest request.
+const REQUEST_BYTES: i64 = 2 << 20;
 /// Silence of a watch, after which another endpoint is tried.
 const SILENCE_MAX: Duration = Duration::from_mins(1);
 /// Attempts after a lost connection or leader.
@@ -198,6 +200,8 @@ impl Cluster {
         let shards = list_shards(&mut self.client)?;
         let (size_max, size) = match shards.get(self.scope.shard as usize) {
             Some(shard) if shard.db_size_max > 0 => (shard.db_size_max, shard.db_size),
+            // An etcd reuses free pages, but first compares its whole file and the request with the quota.
+            _ if status.db_size_quota - status.db_size < REQUEST_BYTES => (status.db_size_quota, status.db_size),
             _ => (status.db_size_quota, status.db_size_in_use),
         };
         Ok((size_max > 0).then(|| size_max.saturating_sub(size).max(0)))

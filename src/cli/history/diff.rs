@@ -104,12 +104,13 @@ fn indented(text: &str) -> Option<String> {
         }
         out.push(letter);
         previous = letter;
-        while letter == '"' {
+        let mut is_in_text = letter == '"';
+        while is_in_text {
             let inside = letters.next()?;
             out.push(inside);
             match inside {
                 '\\' => out.extend(letters.next()),
-                '"' => break,
+                '"' => is_in_text = false,
                 _ => {}
             }
         }

@@ -145,8 +145,15 @@ impl Reader {
                 .filter(|change| is_wanted(&change.key));
             changes.try_for_each(|change| each(change, revision.seen_ms))
         };
-        self.replay(goal, &mut position, is_wanted, &mut visit)
-            .map(drop)
+        let is_reached = self.replay(goal, &mut position, is_wanted, &mut visit)?;
+        match is_reached && goal != Goal::Newest || position.revision >= self.end(shard) {
+            true => Ok(()),
+            false => Err(Failure::error(format!(
+                "{} lacks the changes after revision {}: `kontiki restore --verify` shows what is missing",
+                self.title(),
+                position.revision
+            ))),
+        }
     }
 
     /// Calls `each` for changes of the wanted keys, in their order. The last change of each key gives its state at the goal.

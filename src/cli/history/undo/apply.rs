@@ -30,6 +30,8 @@ struct Writer<'a> {
     out: &'a mut Lines,
     done_count: u64,
     stay_count: u64,
+    /// Whether a value was too large. The file may have its only copy.
+    has_large: bool,
     /// First and last revision of the writes.
     revisions: Option<(i64, i64)>,
 }
@@ -59,6 +61,7 @@ pub(super) fn run(
         out,
         done_count: 0,
         stay_count: 0,
+        has_large: false,
         revisions: None,
     };
     let (mut step, mut size) = (Vec::new(), StepSize::default());
@@ -69,7 +72,9 @@ pub(super) fn run(
         }
         if size.add(&entry) && !step.is_empty() {
             writer.write(std::mem::take(&mut step))?;
-            file.note_finished(index)?;
+            if !writer.has_large {
+ file.note_finished(index)?;
+}
             let count = totals.put_count + totals.delete_count;
             progress::update(format!("{} of {count} keys written", writer.done_count));
         }
@@ -85,7 +90,10 @@ pub(super) fn run(
         "undone: {}{revisions}",
         counted(writer.done_count, "key")
     ))?;
-    Ok(writer.stay_count)
+    match writer.has_large {
+        true => Err(Failure::error("some values exceed the cluster's --max-request-bytes: raise that limit")),
+        false => Ok(writer.stay_count),
+    }
 }
 
 impl Writer<'_> {
@@ -110,6 +118,7 @@ impl Writer<'_> {
 
     fn halve(&mut self, mut step: Vec<Entry>) -> Outcome {
         if let [entry] = &step[..] {
+            self.has_large = true;
             return self.leave(entry, "the write exceeds --max-request-bytes");
         }
         let rest = step.split_off(step.len() / 2);

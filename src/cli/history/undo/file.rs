@@ -1,7 +1,7 @@
 //! The private file with the plan of a running undo. It lets a repeat finish after the cluster has compacted the old values.
 //!
 //! ```text
-//! | magic | number of finished entries, 8 bytes | a record for each entry | a record without a key |
+//! | magic | number of finished entries, 8 bytes | a record with the plan's revision | one for each entry | one without a key |
 //! ```
 
 use std::fs::{self, File};
@@ -41,13 +41,15 @@ pub(super) fn name(identity: &str) -> String {
 }
 
 impl Draft {
-    pub(super) fn create(path: &Path) -> Outcome<Draft> {
+    /// `revision` is that of the cluster when the plan reads it.
+    pub(super) fn create(path: &Path, revision: i64) -> Outcome<Draft> {
         let create = || {
             let temporary = std::path::absolute(path.with_extension("part"))?;
             remove(&temporary)?;
             let mut out = BufWriter::new(private::create_new(&temporary)?);
             let temporary = TempPath::try_from_path(temporary)?;
             out.write_all(&[&MAGIC[..], &0_u64.to_le_bytes()].concat())?;
+            write_record(&mut out, &revision)?;
             let path = path.to_owned();
             Ok(Draft {
                 out,
@@ -95,23 +97,35 @@ impl PlanFile {
         Ok(Some(PlanFile { file, path }))
     }
 
-    /// Returns all entries. The finished ones stay, because a key that is wrong again has changed since.
-    pub(super) fn entries(&self) -> Outcome<impl Iterator<Item = Outcome<Entry>>> {
+    /// Returns the cluster's revision at the time of the plan.
+    pub(super) fn revision(&self) -> Outcome<i64> {
+        Ok(self.read_head()?.2)
+    }
+
+    /// Returns the rest of the file, the number of finished entries, and the revision.
+    fn read_head(&self) -> Outcome<(BufReader<&File>, u64, i64)> {
         let (mut input, mut magic, mut finished) =
             (BufReader::new(&self.file), [0; MAGIC.len()], [0; 8]);
-        let mut read_head = || {
+        let read = || {
             input.rewind()?;
             input.read_exact(&mut magic)?;
             input.read_exact(&mut finished)?;
-            (magic == MAGIC)
-                .then_some(())
-                .ok_or_else(|| io::Error::other("unknown format"))
+            if magic != MAGIC {
+                return Err(io::Error::other("unknown format"));
+            }
+            let revision = read_record(&mut input)?;
+            Ok((input, u64::from_le_bytes(finished), revision))
         };
-        read_head().map_err(read_error(&self.path))?;
+        read().map_err(read_error(&self.path))
+    }
+
+    /// Returns all entries. The finished ones stay, because a key that is wrong again has changed since.
+    pub(super) fn entries(&self) -> Outcome<impl Iterator<Item = Outcome<Entry>>> {
+        let (mut input, finished, _) = self.read_head()?;
         let entries = (0_u64..).map_while(move |index| match read_record::<Entry>(&mut input) {
             Ok(entry) if entry.key.is_empty() => None,
             Ok(mut entry) => {
-                entry.stays |= index < u64::from_le_bytes(finished);
+                entry.stays |= index < finished;
                 Some(Ok(entry))
             }
             Err(error) => Some(Err(read_error(&self.path)(error))),
@@ -172,7 +186,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join(name(""));
         let entries = ["a", "b"].map(|key| Entry::new(key.into(), None));
-        let mut draft = Draft::create(&path).unwrap();
+        let mut draft = Draft::create(&path, 7).unwrap();
         entries.iter().for_each(|entry| draft.push(entry).unwrap());
         draft.publish().unwrap();
         let whole = fs::read(&path).unwrap();

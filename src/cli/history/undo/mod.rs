@@ -92,9 +92,20 @@ impl Undo {
 
     fn undo(&self, cluster: &mut Cluster, out: &mut Lines) -> Outcome {
         let path = self.file_path(cluster);
-        let mut timeline = None;
+        let (mut timeline, mut seen) = (None, self.seen);
         let past = match PlanFile::open(&path)? {
             Some(file) => {
+                let planned = file.revision()?;
+                if planned > cluster.revision {
+                    return Err(Failure::error(format!(
+                        "{} has an undo of revision {planned}, and the cluster is only at {}, so it has another history: \
+                         move that file away",
+                        quote_path(&path),
+                        cluster.revision
+                    )));
+                }
+                // A client may have deleted a key that the first attempt has created.
+                seen.get_or_insert(planned);
                 out.push(format!(
                     "continuing with the old values in {}",
                     quote_path(&path)
@@ -109,9 +120,9 @@ impl Undo {
             }
         };
         cluster.refresh()?;
-        let mut draft = self.apply.then(|| Draft::create(&path)).transpose()?;
+        let mut draft = self.apply.then(|| Draft::create(&path, cluster.revision)).transpose()?;
         let is_repeat = matches!(past, Past::Saved(_));
-        let mut planner = Planner::new(cluster, self.seen, self.revision.is_some(), is_repeat)?;
+        let mut planner = Planner::new(cluster, seen, self.revision.is_some(), is_repeat)?;
         past.compare(cluster, &mut |entry, current| match (
             planner.decide(entry, current.as_ref(), out)?,
             &mut draft,
@@ -231,7 +242,7 @@ fn print_command(
 fn check_room(cluster: &mut Cluster, totals: &Totals) -> Outcome {
     match cluster.room_bytes()?.map(|room| room as usize) {
         Some(room) if room < totals.needed_bytes => Err(Failure::error(format!(
-            "the old values need {}, but the cluster has room for {}: raise its quota or memory, or free space and disarm any alarm",
+            "the old values need {}, but the cluster has room for {}: raise its quota or memory, or free space, defragment an etcd, and disarm any alarm",
             size(totals.needed_bytes),
             size(room)
         ))),
