@@ -40,7 +40,7 @@ pub(super) struct Authority {
     pub(super) pem: String,
     /// Intermediate certificates that lead from this authority towards its root.
     pub(super) chain: String,
-    path: PathBuf,
+    pub(super) path: PathBuf,
     issuer: Issuer<'static, KeyPair>,
     /// Reason why members would reject the certificates of this authority.
     flaw: Option<Flaw>,
@@ -136,14 +136,19 @@ impl Authority {
 
     /// Fails if hosts that trust this authority would also accept the certificates of `other`.
     pub(super) fn check_separate(&self, other: &Authority) -> Result<(), Error> {
-        let (own, others) = (blocks(&self.pem), blocks(&other.pem));
-        let is_shared = own
-            .iter()
-            .any(|own| others.iter().any(|other| own.contents == other.contents));
-        if is_shared || certificate_for(&own, other.issuer.key()).is_some() {
+        if self.trusts_any(&other.pem)
+            || certificate_for(&blocks(&self.pem), other.issuer.key()).is_some()
+        {
             return Err(Error::Authority(self.path.clone(), Flaw::Shared));
         }
         Ok(())
+    }
+
+    /// Returns whether its file has one of these certificates.
+    pub(super) fn trusts_any(&self, pem: &str) -> bool {
+        let (own, others) = (blocks(&self.pem), blocks(pem));
+        own.iter()
+            .any(|own| others.iter().any(|other| own.contents == other.contents))
     }
 
     pub(super) fn save(&self, directory: &Path, name: &str) -> Result<(), Error> {

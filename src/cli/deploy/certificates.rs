@@ -26,7 +26,7 @@ pub(super) struct Certificates {
     pub(super) clients: Authority,
     pub(super) peers: Authority,
     /// Signs the certificates of users. Differs from `clients` only during a rotation.
-    users: Authority,
+    pub(super) users: Authority,
     /// Texts of `ca.crt` that hosts may still have.
     earlier: Vec<String>,
     mode: Mode,

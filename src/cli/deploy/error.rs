@@ -51,9 +51,13 @@ pub(crate) enum Error {
     )]
     Lookup(String, IpAddr),
     #[error(
-        "the gateways would reject the new server certificate of {0}, because it has another CA or lacks the name that they dial. First deploy only the new `names`, and a `server-ca` with the old and the new CA. To accept their outage instead, take `clients` out for this run"
+        "backups or the gateways would reject the new server certificate of {0}, because it has another CA or lacks the name that they dial. First deploy only the new `names`, and a `server-ca` with the old and the new CA. To accept their outage instead, take `clients` and the backups out for this run"
     )]
     GatewayTrust(String),
+    #[error(
+        "{} has a certificate of `server-ca`, so that CA could admit clients or peers: leave only the cluster's own CA in that file", .0.display()
+    )]
+    SharedServerCa(PathBuf),
     #[error(transparent)]
     RootPassword(#[from] SettingFileError),
     #[error(

@@ -2,6 +2,7 @@
 
 use kontiki_client::at_all;
 
+use super::certificates::Certificates;
 use super::cluster::has_own_data;
 use super::error::Error;
 use super::files::DROP_IN_PATH;
@@ -15,6 +16,7 @@ use crate::terminal::output::say;
 /// Reviews a run that keeps the cluster's data.
 pub(super) fn change(deployment: &Deployment, states: &[State]) -> Result<(), Error> {
     upgrade::check(states, &deployment.package_digest)?;
+    check_server_ca(deployment)?;
     check_settings(deployment.inventory, states)?;
     check_files(deployment, states)?;
     check_renewals(deployment, states)?;
@@ -24,6 +26,7 @@ pub(super) fn change(deployment: &Deployment, states: &[State]) -> Result<(), Er
 
 /// Reviews a restore or recovery. The size of its data is not known yet.
 pub(super) fn replacement(deployment: &Deployment, states: &[State]) -> Result<(), Error> {
+    check_server_ca(deployment)?;
     check_files(deployment, states)?;
     for state in states.iter().filter(|state| !state.host.retired) {
         checks::limits(
@@ -101,18 +104,39 @@ fn check_files(deployment: &Deployment, states: &[State]) -> Result<(), Error> {
     at_all(states, check).collect()
 }
 
-/// Rejects a server certificate that would cut off the gateways until the end of the run.
-fn check_renewals(deployment: &Deployment, states: &[State]) -> Result<(), Error> {
-    let has_gateways = deployment
-        .inventory
-        .clients
+/// Rejects a `server-ca` that members also trust for clients or peers.
+fn check_server_ca(deployment: &Deployment) -> Result<(), Error> {
+    let Certificates {
+        clients,
+        users,
+        peers,
+        ..
+    } = &deployment.certificates;
+    let servers = deployment
+        .credentials
+        .server_ca
+        .as_deref()
+        .unwrap_or_default();
+    match [clients, users, peers]
         .iter()
-        .any(|host| !host.retired);
+        .find(|own| own.trusts_any(servers))
+    {
+        Some(own) => Err(Error::SharedServerCa(own.path.clone())),
+        None => Ok(()),
+    }
+}
+
+/// Rejects a server certificate that would cut off gateways or backups until the end of the run, or after its rollback.
+fn check_renewals(deployment: &Deployment, states: &[State]) -> Result<(), Error> {
+    let inventory = deployment.inventory;
+    let has_clients = inventory.clients.iter().any(|host| !host.retired)
+        || inventory.backup.is_some()
+        || inventory.continuous_backup.is_some();
     for state in states
         .iter()
         .filter(|state| state.facts.needs_renewal && state.facts.is_running)
     {
-        if has_gateways
+        if has_clients
             && !servers::suits_gateways(&deployment.server_pem(state.host)?, &state.report)
         {
             return Err(Error::GatewayTrust(state.host.name.clone()));

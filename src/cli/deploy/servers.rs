@@ -236,7 +236,8 @@ hosts:\n- {{name: a, address: 10.0.0.1, server-cert: a.crt, server-key: a.key, {
     /// Goal: a host gets the leaf, its intermediate and its key, however the files divide them.
     #[test]
     fn host_gets_a_whole_chain() {
-        let layouts: [fn([&str; 5]) -> [String; 3]; 4] = [
+        type Layout = fn([&str; 5]) -> [String; 3];
+        let layouts: [Layout; 4] = [
             usual,
             |[leaf, issuer, root, key, _]| [leaf.into(), key.into(), [root, issuer].concat()],
             |[leaf, issuer, root, key, _]| {

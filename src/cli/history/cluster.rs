@@ -201,7 +201,9 @@ impl Cluster {
         let (size_max, size) = match shards.get(self.scope.shard as usize) {
             Some(shard) if shard.db_size_max > 0 => (shard.db_size_max, shard.db_size),
             // An etcd reuses free pages, but first compares its whole file and the request with the quota.
-            _ if status.db_size_quota - status.db_size < REQUEST_BYTES => (status.db_size_quota, status.db_size),
+            _ if status.db_size_quota - status.db_size < REQUEST_BYTES => {
+                (status.db_size_quota, status.db_size)
+            }
             _ => (status.db_size_quota, status.db_size_in_use),
         };
         Ok((size_max > 0).then(|| size_max.saturating_sub(size).max(0)))

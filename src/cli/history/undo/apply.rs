@@ -73,8 +73,8 @@ pub(super) fn run(
         if size.add(&entry) && !step.is_empty() {
             writer.write(std::mem::take(&mut step))?;
             if !writer.has_large {
- file.note_finished(index)?;
-}
+                file.note_finished(index)?;
+            }
             let count = totals.put_count + totals.delete_count;
             progress::update(format!("{} of {count} keys written", writer.done_count));
         }
@@ -91,7 +91,9 @@ pub(super) fn run(
         counted(writer.done_count, "key")
     ))?;
     match writer.has_large {
-        true => Err(Failure::error("some values exceed the cluster's --max-request-bytes: raise that limit")),
+        true => Err(Failure::error(
+            "some values exceed the cluster's --max-request-bytes: raise that limit",
+        )),
         false => Ok(writer.stay_count),
     }
 }

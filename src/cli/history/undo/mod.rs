@@ -120,7 +120,10 @@ impl Undo {
             }
         };
         cluster.refresh()?;
-        let mut draft = self.apply.then(|| Draft::create(&path, cluster.revision)).transpose()?;
+        let mut draft = self
+            .apply
+            .then(|| Draft::create(&path, cluster.revision))
+            .transpose()?;
         let is_repeat = matches!(past, Past::Saved(_));
         let mut planner = Planner::new(cluster, seen, self.revision.is_some(), is_repeat)?;
         past.compare(cluster, &mut |entry, current| match (

@@ -379,6 +379,13 @@ impl Call {
     /// Fails the call after its present message. A client takes a part of a message for a broken server.
     pub(super) fn end_stream(&mut self, status: Status, links: &mut Slab<Link>) {
         match self.response.framing.is_between_messages() {
+            // The checked bytes may end inside a message, so the check of the others must finish.
+            true if self.unchecked_bytes() > 0 => {
+                if let Some((key, stream)) = self.upstream.take() {
+                    links[key].connection.reset(stream, Reason::CANCEL);
+                }
+                self.end_with(status);
+            }
             true => self.fail(status, links),
             false => self.response.last_status = Some(status),
         }

@@ -87,6 +87,7 @@ impl Watches {
             && let Some(&number) = stream.watches.values().next()
             && let Some(watch) = hub.watches.get(&number)
             && let Some(table) = watch.unsent_users(changes)
+            && (table.is_enabled() || !stream.needs_login(edge))
             && watch.cursor.state() == State::Live
             && !stream.is_full(edge)
             && hub.memory.has_room(edge, table.size_bytes())

@@ -85,7 +85,8 @@ async fn state_page(
     let failure = |status: Status| error(json::http_status(status.code), status);
     // As in the gateway, the browser's certificate names no user.
     let token = request.token.map(|text| Token::new(text.as_bytes()));
-    let client = ShardClient::new(Rc::clone(edge), edge.caller(token.as_ref(), None))
+    let caller = edge.certify(edge.caller(token.as_ref(), None), request.has_certificate);
+    let client = ShardClient::new(Rc::clone(edge), caller)
         .serving(Source::new("/ui/state", request.address));
     // This request decides the permission for all of the state.
     let list = client.ask_shard(ShardId::ROOT, LocalRequest::MemberList.into());

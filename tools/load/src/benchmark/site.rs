@@ -38,6 +38,8 @@ pub(super) struct Member {
     pub(super) name: String,
     pub(super) destination: String,
     pub(super) client_address: SocketAddr,
+    /// Has the name in its certificate, which may lack the address.
+    client_url: String,
     pub(super) peer_address: SocketAddr,
     /// Mount points of its data, and of its log if that has its own.
     disks: Vec<String>,
@@ -62,7 +64,7 @@ impl Site {
     }
 
     pub(super) fn connect(&self) -> ConnectFlags {
-        let urls = (self.members.iter()).map(|member| format!("https://{}", member.client_address));
+        let urls = (self.members.iter()).map(|member| member.client_url.clone());
         ConnectFlags::deployed(urls.collect(), &self.ca_file, &self.certificate_file)
     }
 
