@@ -47,6 +47,8 @@ pub(crate) const OUT_DEFAULT: &str = "kontiki-benchmark";
 
 /// Limit of a search that the user has set.
 pub(crate) const RATE_MAX_LIMIT: &str = "--rate-max";
+/// Reason why a search on an unused cluster has ended early. It proves nothing about higher rates.
+pub(crate) const FOREIGN_WRITE_LIMIT: &str = "a write of another client";
 
 const RATE_DEFAULT: f64 = 500.0;
 const CALL_TIME_MAX: Duration = Duration::from_secs(5);
@@ -328,9 +330,7 @@ impl<'a> Prepared<'a> {
         let loaded = self.load_rates(&mut found, &mut unused, stop);
         self.load.generators = None;
         let deleted = keys.end().and_then(|()| {
-            if unused.is_some_and(|mut it| it.still_holds()) || self.spec.compact {
-                self.compact()?;
-            } else if was_unused {
+            if !((was_unused || self.spec.compact) && self.compact(&mut unused)?) && was_unused {
                 found.omitted.push(USED_MEANWHILE.into());
             }
             Ok(())
@@ -390,17 +390,20 @@ impl<'a> Prepared<'a> {
         let (mut puts_left, mut fill_puts, mut created_puts) = (self.puts_max, 0, 0);
         let mut firsts = Vec::<RunResult>::new();
         let mut measure = |load: &mut RunSpec, rate: f64, is_first: bool| {
-            if unused.take_if(|it| !it.still_holds()).is_some() {
-                found.limit = Some("a write of another client".into());
+            let was_unused = unused.is_some();
+            if compacts && !firsts.is_empty() {
+                self.compact(unused).map_err(RunError::Preparation)?;
+                puts_left = self.puts_max.saturating_sub(fill_puts + created_puts);
+            } else {
+                unused.take_if(|it| !it.still_holds());
+            }
+            if was_unused && unused.is_none() {
+                found.limit = Some(FOREIGN_WRITE_LIMIT.into());
                 let why = "the cluster is no longer unused; repeat the command";
                 return match load.workload.loads[0].is_filled {
                     true => Ok(None),
                     false => Err(RunError::Preparation(why.into())),
                 };
-            }
-            if compacts && !firsts.is_empty() {
-                self.compact().map_err(RunError::Preparation)?;
-                puts_left = self.puts_max.saturating_sub(fill_puts + created_puts);
             }
             let cost = self.cost(&load.workload);
             if !load.workload.loads[0].is_filled {
@@ -503,8 +506,13 @@ impl<'a> Prepared<'a> {
         Ok(())
     }
 
-    fn compact(&self) -> Result<(), String> {
-        run::compact_all(&self.load.endpoints[0], &self.load.access)
+    /// Compacts with `--compact`, or if the cluster is still unused. Otherwise clears `unused`, and returns false.
+    fn compact(&self, unused: &mut Option<Unused>) -> Result<bool, String> {
+        let may = || {
+            unused.take_if(|it| !it.still_holds());
+            unused.is_some() || self.spec.compact
+        };
+        run::compact_all(&self.load.endpoints[0], &self.load.access, may)
             .map_err(|error| format!("cannot compact: {error}"))
     }
 

@@ -41,7 +41,10 @@ impl Unused {
                 watcher.send(&messages::watch(first, end, false), false)?;
                 watcher.receive::<WatchResponse>(kontiki_client::now() + CALL_TIME_MAX)?;
             }
-            let is_new = !has_history(&mut reader)?;
+            let mut is_new = true;
+            for (first, _) in &foreign {
+                is_new &= !has_history(&mut reader, first)?;
+            }
             Ok(is_new.then_some(Unused {
                 reader,
                 foreign,
@@ -78,9 +81,9 @@ impl Unused {
     }
 }
 
-/// Returns whether the root shard has an older revision than its newest.
-fn has_history(reader: &mut Client) -> Result<bool, CallError> {
-    let mut read = messages::range(&[0], &[], false);
+/// Returns whether the shard of a key has an older revision than its newest.
+fn has_history(reader: &mut Client, key: &[u8]) -> Result<bool, CallError> {
+    let mut read = messages::range(key, &[], false);
     let newest: RangeResponse = reader.call_path(RANGE, &read)?;
     read.revision = newest.header.unwrap_or_default().revision - 1;
     match reader.call_path::<RangeResponse>(RANGE, &read) {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use super::outputs::RunOutputs;
-use crate::benchmark::{Benchmark, RATE_MAX_LIMIT};
+use crate::benchmark::{Benchmark, FOREIGN_WRITE_LIMIT, RATE_MAX_LIMIT};
 use crate::flags::{Failure, duration};
 use crate::report::Unit;
 use crate::report::pairs::distinct;
@@ -225,8 +225,9 @@ impl Requirement {
         let factor =
             missed.map_or(f64::INFINITY, |it| it.offered_per_second) / held.offered_per_second;
         matches!(self.figure, Figure::Rate)
-            && (found.limit.as_deref())
-                .is_some_and(|limit| self.is_relative || limit != RATE_MAX_LIMIT)
+            && (found.limit.as_deref()).is_some_and(|limit| {
+                limit != FOREIGN_WRITE_LIMIT && (self.is_relative || limit != RATE_MAX_LIMIT)
+            })
             && self
                 .violations_of_benchmark(found, saved, factor)
                 .is_empty()
@@ -464,6 +465,7 @@ mod tests {
         check("put:rate>=1600", writes, None, false);
         check("rate>=0.8x", Some(RATE_MAX_LIMIT), None, false);
         check("rate>=1600", Some(RATE_MAX_LIMIT), None, true);
+        check("rate>=0.8x", Some(FOREIGN_WRITE_LIMIT), None, true);
         check("p50<1ns", writes, None, true);
     }
 

@@ -122,8 +122,18 @@ pub(super) fn during(
 }
 
 /// Discards all history, and waits until its space is free.
-pub(crate) fn compact_all(endpoint: &Endpoint, access: &Access) -> Result<(), CallError> {
-    compact(endpoint, access, revision_at(endpoint, access)?, true)
+///
+/// Asks `may` after it has read the revision, so no write escapes that check. Returns whether it has compacted.
+pub(crate) fn compact_all(
+    endpoint: &Endpoint,
+    access: &Access,
+    may: impl FnOnce() -> bool,
+) -> Result<bool, CallError> {
+    let revision = revision_at(endpoint, access)?;
+    match may() {
+        true => compact(endpoint, access, revision, true).map(|()| true),
+        false => Ok(false),
+    }
 }
 
 fn revision_at(endpoint: &Endpoint, access: &Access) -> Result<i64, CallError> {

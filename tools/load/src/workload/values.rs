@@ -69,7 +69,13 @@ pub(crate) fn value_size(text: &str) -> Result<ValueSpec, String> {
 }
 
 pub(super) fn size_bytes(text: &str) -> Option<usize> {
-    let size_bytes = usize::try_from(parse_bytes(&text.replace('_', "")).ok()?).ok()?;
+    let text = text.replace('_', "");
+    // YAML also writes a plain number as `1e3` or `256.0`.
+    let number = text
+        .trim()
+        .parse::<f64>()
+        .map(|number| format!("{number:.0}"));
+    let size_bytes = usize::try_from(parse_bytes(&number.unwrap_or(text)).ok()?).ok()?;
     (size_bytes <= VALUE_BYTES_MAX).then_some(size_bytes)
 }
 

@@ -200,7 +200,7 @@ fn busy_prefixes_and_doubts() {
     contains(&file, "# CHECK: calls: the file has");
     assert!(
         lines
-            .flatten()
+            .map_while(Result::ok)
             .any(|line| line.starts_with("Check the file: calls"))
     );
 }
