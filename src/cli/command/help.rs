@@ -145,6 +145,7 @@ fn described(flag: &Flag) -> Arg {
         Kind::Bool => arg.value_name("BOOL").num_args(0..=1).require_equals(true),
         Kind::Text => arg.value_name("TEXT"),
         Kind::Int | Kind::Uint | Kind::Uint32 => arg.value_name("NUMBER"),
+        Kind::Size | Kind::SignedSize => arg.value_name("SIZE"),
         Kind::Duration => arg.value_name("DURATION"),
     };
     arg.default_values(Some(flag.default).filter(|default| !default.is_empty()))

@@ -280,7 +280,7 @@ const PROXY: &str = "the v2 proxy was removed in etcd 3.6; let clients connect t
 use Group::{
     Auth, Clustering, Kontiki, Limits, Maintenance, Member, Observability, Older, Security,
 };
-use Kind::{Bool, Duration, Int, Text, Uint, Uint32};
+use Kind::{Bool, Duration, Int, SignedSize, Size, Text, Uint, Uint32};
 
 /// Every flag, in the order of `--help`.
 #[rustfmt::skip]
@@ -326,9 +326,9 @@ pub const FLAGS: &[Flag] = &[
     works("discovery-user", Text, "", Clustering, "User at the discovery service, or user:password."),
     works("discovery-password", Text, "", Clustering, "Password for --discovery-user."),
 
-    works("quota-backend-bytes", Int, "0", Limits, "Keyspace size above which writes fail with NOSPACE; 0 means 2 GiB, a negative value no quota."),
+    works("quota-backend-bytes", SignedSize, "0", Limits, "Keyspace size above which writes fail with NOSPACE; 0 means 2 GiB, a negative value no quota."),
     works("max-txn-ops", Uint, "128", Limits, "Maximum number of operations in one transaction."),
-    works("max-request-bytes", Uint, "1572864", Limits, "Maximum size of one request in bytes."),
+    works("max-request-bytes", Size, "1572864", Limits, "Maximum size of one request in bytes."),
     works("max-concurrent-streams", Uint32, "4294967295", Limits, "Maximum number of open streams per client connection, capped at 32768; 0 means the cap."),
     works("grpc-keepalive-min-time", Duration, "5s", Limits, "Clients that ping more often than this are disconnected, except on TLS ports that also serve HTTP."),
     works("grpc-keepalive-interval", Duration, "2h", Limits, "Idle time after which the server pings a client; 0: never."),
@@ -433,9 +433,9 @@ pub const FLAGS: &[Flag] = &[
     works("console", Bool, "true", Kontiki, "Serve the read-only console at /ui on the ports of the JSON gateway."),
     works("wal-write", Text, "auto", Kontiki, "How the log is written: mapped (memory map and fdatasync), written (synchronous writes), direct (O_DIRECT and fdatasync), or auto (mapped where that pays, as on ext4 and XFS; otherwise written)."),
     works("max-write-keys", Uint, "100000", Kontiki, "Maximum number of keys that one write reads, compares or returns, and of keys of one lease; 0: no limit. Other writes wait while these keys are processed. The leader's value applies."),
-    works("checkpoint-payload-bytes", Uint, "268435456", Kontiki, "Total size of log entries that triggers a checkpoint; raised to the size of the last checkpoint if that is larger. The bytes that differences save count half towards this flag."),
-    works("checkpoint-log-bytes", Uint, "2147483648", Kontiki, "Total size of log files that triggers a checkpoint, regardless of the size of their entries. If this flag and --checkpoint-payload-bytes have their default values, both rise to twice the size of the last checkpoint, as far as the disk has room."),
-    works("memory-budget-bytes", Uint, "0", Kontiki, "Memory use above which writes fail with NOSPACE; 0: computed from the limit of the machine or container."),
+    works("checkpoint-payload-bytes", Size, "268435456", Kontiki, "Total size of log entries that triggers a checkpoint; raised to the size of the last checkpoint if that is larger. The bytes that differences save count half towards this flag."),
+    works("checkpoint-log-bytes", Size, "2147483648", Kontiki, "Total size of log files that triggers a checkpoint, regardless of the size of their entries. If this flag and --checkpoint-payload-bytes have their default values, both rise to twice the size of the last checkpoint, as far as the disk has room."),
+    works("memory-budget-bytes", Size, "0", Kontiki, "Memory use above which writes fail with NOSPACE; 0: computed from the limit of the machine or container."),
 
     older("experimental-initial-corrupt-check", Bool, ALWAYS_COMPARED),
     older("experimental-corrupt-check-time", Duration, ALWAYS_COMPARED),

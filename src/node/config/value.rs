@@ -1,8 +1,9 @@
-//! Values of options: booleans, numbers and durations in the syntax of Go's flags and of etcd's configuration file.
+//! Values of options: booleans, numbers, sizes and durations in the syntax of Go's flags and of etcd's configuration file.
 //!
 //! Pure; every text from outside gives a value or a reason, never a panic.
 
 use kontiki_client::duration::{self, DurationError};
+use kontiki_client::size::{self, SizeError};
 
 /// Kind of value that a flag takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,6 +18,10 @@ pub enum Kind {
     Uint,
     /// An unsigned 32-bit number.
     Uint32,
+    /// Bytes: a [`Kind::Uint`], or a number with a unit such as `400MB`.
+    Size,
+    /// Bytes: a [`Kind::Int`], or a number with a unit.
+    SignedSize,
     /// A span such as `1h30m` or `100ms`. In a configuration file also a number of nanoseconds.
     Duration,
 }
@@ -28,9 +33,9 @@ pub enum Value {
     Text(String),
     /// Value of [`Kind::Bool`].
     Bool(bool),
-    /// Value of [`Kind::Int`].
+    /// Value of [`Kind::Int`] and [`Kind::SignedSize`].
     Int(i64),
-    /// Value of [`Kind::Uint`] and [`Kind::Uint32`].
+    /// Value of [`Kind::Uint`], [`Kind::Uint32`] and [`Kind::Size`].
     Uint(u64),
     /// Value of [`Kind::Duration`] in nanoseconds, signed as in Go.
     Duration(i64),
@@ -48,6 +53,8 @@ pub enum ValueError {
     OutOfRange,
     #[error(transparent)]
     Duration(#[from] DurationError),
+    #[error(transparent)]
+    Size(#[from] SizeError),
     /// In a configuration file: a mapping or a list of mappings where one value belongs.
     #[error("not a single value")]
     NotScalar,
@@ -69,6 +76,7 @@ impl Value {
                 u32::try_from(number).map_err(|_| ValueError::OutOfRange)?;
                 Ok(Value::Uint(number))
             }
+            Kind::Size | Kind::SignedSize => parse_size(kind, text, Value::parse),
             Kind::Duration => Ok(Value::Duration(duration::parse_ns(text)?)),
         }
     }
@@ -84,11 +92,31 @@ impl Value {
                 _ => Value::parse(kind, text),
             },
             Kind::Int | Kind::Uint | Kind::Uint32 => parse_yaml_number(kind, text),
+            Kind::Size | Kind::SignedSize => parse_size(kind, text, parse_yaml_number),
             Kind::Duration => match parse_yaml_number(Kind::Int, text) {
                 Ok(Value::Int(nanos)) => Ok(Value::Duration(nanos)),
                 _ => Value::parse(kind, text),
             },
         }
+    }
+}
+
+/// Parses a size with a unit, unless `number` takes the text for a plain number.
+fn parse_size(
+    kind: Kind,
+    text: &str,
+    number: fn(Kind, &str) -> Result<Value, ValueError>,
+) -> Result<Value, ValueError> {
+    let kind = if kind == Kind::Size {
+        Kind::Uint
+    } else {
+        Kind::Int
+    };
+    match number(kind, text) {
+        Err(ValueError::NotNumber) if text.ends_with(char::is_alphabetic) => {
+            number(kind, &size::parse_bytes(text)?.to_string())
+        }
+        parsed => parsed,
     }
 }
 
@@ -195,6 +223,11 @@ mod tests {
             Err(ValueError::OutOfRange),
         );
         check(Kind::Int, "--1", Err(ValueError::NotNumber));
+        check(Kind::Size, "0x1B", Ok(Value::Uint(27)));
+        check(Kind::Size, "400MB", Ok(Value::Uint(400_000_000)));
+        check(Kind::Size, "8G", Err(SizeError::Malformed.into()));
+        check(Kind::SignedSize, "8GiB", Ok(Value::Int(8 << 30)));
+        check(Kind::SignedSize, "-1", Ok(Value::Int(-1)));
     }
 
     /// Goal: a file's numbers were read otherwise than by etcd: `0100` as 100, and `1e2` not at all.
@@ -220,6 +253,8 @@ mod tests {
         }
         check(Kind::Int, "-0100", Ok(Value::Int(-64)));
         check(Kind::Int, "8e9", Ok(Value::Int(8_000_000_000)));
+        check(Kind::SignedSize, "8e9", Ok(Value::Int(8_000_000_000)));
+        check(Kind::Size, "1.5 GB", Ok(Value::Uint(1_500_000_000)));
         check(Kind::Duration, "5e9", Ok(Value::Duration(5_000_000_000)));
         check(Kind::Duration, "5s", Ok(Value::Duration(5_000_000_000)));
         check(Kind::Bool, "off", Ok(Value::Bool(false)));

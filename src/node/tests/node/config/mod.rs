@@ -341,7 +341,11 @@ fn every_flag_keeps_its_promise() {
             config::Kind::Bool => "true",
             config::Kind::Duration => "77s",
             config::Kind::Text => "other",
-            config::Kind::Int | config::Kind::Uint | config::Kind::Uint32 => "77",
+            config::Kind::Int
+            | config::Kind::Uint
+            | config::Kind::Uint32
+            | config::Kind::Size
+            | config::Kind::SignedSize => "77",
         };
         let option = format!("--{}={other}", flag.name);
         match flag.support {
