@@ -107,6 +107,9 @@ calls! {
     Admin Timeouts TimeoutsRequest TimeoutsResponse true;
     Admin SetTimeouts SetTimeoutsRequest SetTimeoutsResponse true;
     Admin Usage UsageRequest UsageResponse true;
+    Admin SetQuota SetQuotaRequest SetQuotaResponse true;
+    Admin RemoveQuota RemoveQuotaRequest RemoveQuotaResponse false;
+    Admin Quotas QuotasRequest QuotasResponse true;
     Admin Migration MigrationRequest MigrationResponse true;
     Admin Migrate MigrateRequest MigrateResponse true;
     Admin V2Tree V2TreeRequest V2TreeResponse true linearizable |_| true;

@@ -1,5 +1,7 @@
 //! Parser for the page `/metrics` of a member, in the text format of Prometheus.
 
+use std::fmt;
+
 /// Text of the page. Malformed lines are skipped.
 pub struct Metrics(pub String);
 
@@ -15,7 +17,29 @@ pub fn label<'a>(labels: &'a str, name: &str) -> Option<&'a str> {
     }
 }
 
+/// Limit on space of which a member has used the largest share.
+#[derive(Clone, Debug, PartialEq)]
+pub struct NearestLimit {
+    pub name: String,
+    pub used_share: f64,
+}
+
+impl fmt::Display for NearestLimit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:.0}% of {}", self.used_share * 100.0, self.name)
+    }
+}
+
 impl Metrics {
+    /// Returns the nearest limit of all shards. etcd and 0.5.0 report none.
+    #[must_use]
+    pub fn nearest_limit(&self) -> Option<NearestLimit> {
+        let series = self.series("kontiki_nearest_limit_used_ratio");
+        let (labels, used_share) = series.max_by(|a, b| a.1.total_cmp(&b.1))?;
+        let name = crate::shown(label(labels, "limit")?);
+        Some(NearestLimit { name, used_share })
+    }
+
     /// Returns the labels and the value of each series of a metric.
     pub fn series<'a>(&'a self, name: &str) -> impl Iterator<Item = (&'a str, f64)> {
         self.0.lines().filter_map(move |line| {

@@ -373,6 +373,7 @@ impl Cluster {
                 self.measure_heap(member, memory_used_bytes);
                 self.choose_offloading(member);
                 self.hand_in(member, Event::Tick { memory_used_bytes })?;
+                self.check_quota_counts(member)?;
                 self.report_checkpoint_room(member)
             }
             Next::Written(member, life) => self.written(member, life),

@@ -139,6 +139,10 @@ statistics! {
     membership_changes,
     /// Changes of users and roles that were acknowledged.
     auth_changes,
+    /// Comparisons of the count of a quota with a recount.
+    quota_recounts,
+    /// Writes that a quota has rejected.
+    over_quota,
     /// Runbooks that were completed.
     runbooks,
     /// Switches to lease reads.

@@ -185,6 +185,15 @@ async function threeMembers(t) {
     await assertNoMarkup();
   });
 
+  await t.test("the usage has each quota, and the overview the nearest limit", async () => {
+    await ctl(leader, "quota", "set", "/many/", "--keys=240");
+    await visit(page, "Usage");
+    await shows(card(page, "Quotas").getByRole("row"), /^\/many\/.*120 of 240/);
+    await visit(page, "Overview");
+    await shows(card(page, "Nearest limit"), "50%of the keys of quota 1");
+    await ctl(leader, "quota", "remove", "/many/");
+  });
+
   await t.test("the leader marks a frozen follower", async (t) => {
     const { leader, follower } = await roles(members);
     const watching = await open(leader);

@@ -46,10 +46,10 @@ async function eventually(attempt) {
   }
 }
 
-/** Runs `kontiki ctl` or `kontiki timeouts` until it succeeds. @param {Member} member @param {string[]} words */
+/** Runs `kontiki ctl`, `quota` or `timeouts` until it succeeds. @param {Member} member @param {string[]} words */
 function ctl(member, ...words) {
   const tls = member.url.startsWith("https") ? ["--insecure-skip-tls-verify"] : [];
-  const command = words[0] === "timeouts" ? words : ["ctl", ...words];
+  const command = ["quota", "timeouts"].includes(words[0] ?? "") ? words : ["ctl", ...words];
   const line = [...command, `--endpoints=${member.url}`, "--command-timeout=60s", ...tls];
   let isRetry = false;
   return eventually(async () => {

@@ -91,6 +91,22 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} nears its quota{{ with $labels.shard }} in shard {{ . }}{{ end }}. Compact, or raise --quota-backend-bytes."
+      - alert: KontikiPrefixQuotaNearlyUsed
+        expr: kontiki_prefix_quota_used_ratio >= 0.9
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Quota {{ $labels.quota }} nears its limit of {{ $labels.limit }} at {{ $labels.instance }}. kontiki quota list names its prefix."
+      - alert: KontikiFullSoon
+        # The size must also exceed its peak of six hours ago. So neither the growth between two compactions fires this, nor
+        # the first load of a new cluster.
+        expr: |
+          predict_linear(etcd_mvcc_db_total_size_in_bytes[6h], 24 * 3600) > etcd_server_quota_backend_bytes
+          and etcd_mvcc_db_total_size_in_bytes > max_over_time(etcd_mvcc_db_total_size_in_bytes[1d] offset 6h)
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} will be full within a day{{ with $labels.shard }} in shard {{ . }}{{ end }}. kontiki ctl usage shows what grows."
       - alert: KontikiMemoryNearlyUsed
         expr: kontiki_memory_used_bytes / kontiki_memory_budget_bytes > 0.85
         for: 10m

@@ -70,6 +70,10 @@ Example:
     #[command(after_help = "Example:
   kontiki timeouts set --heartbeat-interval 15 --election-timeout 150 --endpoints 10.0.0.1:2379")]
     Timeouts(Box<ctl::timeouts::Timeouts>),
+    /// Limit the bytes, the keys and the rate of writes under a prefix
+    #[command(after_help = "Example:
+  kontiki quota set /apps/shop/ --bytes 100MB --keys 50000 --writes 200/s --endpoints 10.0.0.1:2379")]
+    Quota(Box<ctl::quota::Quotas>),
     /// Show or change how a cluster confirms linearizable reads
     #[command(after_help = read_mode::NOTES)]
     ReadMode(Box<read_mode::ReadModeCommand>),
@@ -146,7 +150,7 @@ pub(crate) fn tree() -> clap::Command {
             "read-mode" => with_etcdctl_rules(command)
                 .mut_arg("dial_timeout", |flag| flag.default_value("5s"))
                 .mut_arg("endpoints", |flag| flag.action(clap::ArgAction::Set)),
-            "backup" | "explain" | "history" | "migrate" | "timeouts" | "undo" => {
+            "backup" | "explain" | "history" | "migrate" | "quota" | "timeouts" | "undo" => {
                 with_etcdctl_rules(command)
             }
             // By Go's rules, `--ssh --yes` would name the command `--yes`.
@@ -169,7 +173,10 @@ pub(crate) fn run(program: Program, words: Vec<OsString>) -> ExitCode {
         (Program::Etcdutl, _) => return ctl::run_as_etcdutl(words),
         (
             Program::Kontiki,
-            Some("ctl" | "backup" | "explain" | "history" | "migrate" | "timeouts" | "undo"),
+            Some(
+                "ctl" | "backup" | "explain" | "history" | "migrate" | "quota" | "timeouts"
+                | "undo",
+            ),
         ) => {
             return parse(words).map_or_else(ctl::reject, |command| command.run(&[]));
         }
@@ -280,6 +287,7 @@ impl Command {
             Command::Explain(explain) => explain.run(ctl_usage),
             Command::Tune(arguments) => finish(tune::run(*arguments)),
             Command::Timeouts(timeouts) => timeouts.run(),
+            Command::Quota(quota) => quota.run(),
             Command::ReadMode(command) => finish(read_mode::run(&command)),
             Command::Backup(backup) => backup.run(),
             Command::History(history) => history.run(),

@@ -7,6 +7,7 @@ mod examples;
 pub(crate) mod timeouts;
 
 mod output;
+pub(crate) mod quota;
 mod quoting;
 
 use std::ffi::OsString;

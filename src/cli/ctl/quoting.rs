@@ -126,3 +126,12 @@ fn is_printable(letter: char) -> bool {
     // After the first character of a text, Rust escapes the same classes as Go.
     format!(" {letter}").escape_debug().count() == 2
 }
+
+/// Returns a name, in quotes if it has blanks or needs escapes.
+pub(super) fn quote_if_needed(name: &[u8]) -> String {
+    let quoted = quote(name);
+    match &quoted[1..quoted.len() - 1] {
+        bare if bare.as_bytes() == name && !bare.contains(' ') => bare.to_owned(),
+        _ => quoted,
+    }
+}

@@ -11,7 +11,8 @@ use kontiki_engine::keyspace::auth::AuthError;
 use kontiki_engine::shard::event::{MigrationRefusal, Refusal};
 use kontiki_etcd::api::pb::etcdserverpb::{self as pb, Member};
 use kontiki_etcd::api::pb::kontiki::{
-    MigrationPhase, MigrationRequest, MigrationResponse, TimeoutsRequest, TimeoutsResponse,
+    MigrationPhase, MigrationRequest, MigrationResponse, Quota, QuotasRequest, TimeoutsRequest,
+    TimeoutsResponse,
 };
 use kontiki_etcd::api::status::Code;
 use kontiki_host::tls::ClientFiles;
@@ -194,6 +195,10 @@ impl<'a> Cluster<'a> {
         let request = pb::MemberListRequest { linearizable: true };
         let response = self.call_any(&request)?;
         Ok(response.members)
+    }
+
+    pub(super) fn quotas(&self) -> Result<Vec<Quota>, ClientError> {
+        Ok(self.call_any(&QuotasRequest {})?.quotas)
     }
 
     /// Returns the cluster id of a member that serves. A retired host may serve an earlier cluster, so it is not asked.

@@ -17,7 +17,7 @@ use super::steps::Deployment;
 use super::survey::{Health, State, leads};
 use super::{gateways, racks, rounds, servers};
 use crate::backup::follow::READY_STATUS;
-use crate::ctl::Table;
+use crate::ctl::{Table, quota};
 use crate::terminal::output::{WriteOut, print, print_json, say};
 
 pub(super) const UNFINISHED_ROTATION: &str =
@@ -75,6 +75,12 @@ pub(super) fn run(deployment: &Deployment, format: WriteOut) -> Result<(), Error
                     .filter_map(|state| surplus_snapshots(inventory, state)),
             ),
     );
+    let limits = states
+        .iter()
+        .filter_map(|state| Some((&state.host.name, state.metrics.as_ref()?.nearest_limit()?)));
+    let nearest = limits.max_by(|a, b| a.1.used_share.total_cmp(&b.1.used_share));
+    // A member of 0.5.0 has no such call.
+    let quotas = deployment.cluster.quotas().unwrap_or_default();
     if format == WriteOut::Json {
         let _ = print_json(&json!({
             "healthy": faults.is_empty(),
@@ -82,10 +88,18 @@ pub(super) fn run(deployment: &Deployment, format: WriteOut) -> Result<(), Error
             "warnings": warnings,
             "hosts": Vec::from_iter(states.iter().map(Row::new)),
             "clients": gateways,
+            "nearest_limit": nearest.map(|(host, limit)| json!({"host": host, "name": limit.name, "used_ratio": limit.used_share})),
+            "quotas": quota::json(&quotas),
         }));
     } else {
         print_table(&states);
         print_services(inventory, &states, &gateways);
+        if let Some((host, limit)) = nearest {
+            say!("Nearest limit: {limit} is used, on {host}.");
+        }
+        if !quotas.is_empty() {
+            let _ = print(&quota::table(&quotas).bare());
+        }
         warnings.iter().for_each(|text| say!("Warning: {text}."));
     }
     match faults.is_empty() {

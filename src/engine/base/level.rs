@@ -38,6 +38,8 @@ pub enum Feature {
     Differences,
     /// Guarded updates that a follower forwards as differences.
     ForwardedDifferences,
+    /// Quotas by prefix.
+    Quotas,
 }
 
 impl Feature {
@@ -48,7 +50,7 @@ impl Feature {
             Feature::AuthDigest => FeatureLevel(7),
             Feature::Baseline => FeatureLevel::OLDEST,
             Feature::Differences => FeatureLevel(13),
-            Feature::ForwardedDifferences => FeatureLevel(14),
+            Feature::ForwardedDifferences | Feature::Quotas => FeatureLevel(14),
         }
     }
 }

@@ -409,6 +409,10 @@ pub const KEEP_ALIVES_AT_ONCE: usize = 1_024;
 
 /// Size of all users, roles and permissions: some 100,000 of them. A checkpoint encodes them in one turn.
 pub const AUTH_BYTES_MAX: usize = 16 * MIB as usize;
+/// Quotas of a cluster.
+pub const QUOTAS_MAX: usize = 1_024;
+/// Length of the prefix of a quota.
+pub const QUOTA_PREFIX_BYTES_MAX: usize = 512;
 /// Name of a user or a role: the longest key of a snapshot's database.
 pub const AUTH_NAME_BYTES_MAX: usize = 32_768;
 /// Permissions of one role.

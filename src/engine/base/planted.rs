@@ -160,6 +160,8 @@ pub enum Defect {
     StaleResultAccepted,
     /// A follower that has yet to commit the guarded version forwards the difference from an older one.
     ForwardedFromOtherBase,
+    /// The count of a quota keeps the versions that a truncation takes back.
+    TruncationNotCounted,
 }
 
 impl Defect {
@@ -246,6 +248,7 @@ impl Defect {
         Defect::PackedAgainstUncommitted,
         Defect::StaleResultAccepted,
         Defect::ForwardedFromOtherBase,
+        Defect::TruncationNotCounted,
     ];
 }
 

@@ -25,6 +25,8 @@ pub mod walk;
 
 pub mod reclaim;
 
+pub mod quota;
+
 pub mod auth;
 pub mod v2;
 
@@ -37,8 +39,10 @@ use index::history::History;
 use index::versions::Versions;
 use index::{KeyIndex, Pushed};
 use leases::{Grant, Lease, LeaseTimer, Leases, lease_of};
+use quota::counts::QuotaCounts;
 use reclaim::compact::{Pins, Reclaim};
 use reclaim::packing::Packing;
+use reclaim::sample::Sample;
 use revision::{FIRST_MAIN, FLOOR_NONE, Revision, View};
 use steps::{Steps, TRUNCATE_STEPS};
 use value::difference::AttemptTable;
@@ -49,7 +53,7 @@ use walk::snapshots::Snapshots;
 use write::digest::Digest;
 
 use crate::base::limits::KEYSPACE_DIGESTS_KEPT_MAX;
-use crate::base::planted::Planted;
+use crate::base::planted::{Defect, Planted};
 use crate::base::{Index, LeaseId};
 
 /// Memory of a key beside its bytes: its place in the index, its header, the allocator's rounding.
@@ -131,6 +135,8 @@ pub struct Keyspace {
     reclaim: Reclaim,
     attempts: AttemptTable,
     packing: Packing,
+    sample: Sample,
+    quota_counts: QuotaCounts,
     tally: Tally,
     size_bytes: u64,
     /// Stored size of all keys and versions that were removed.
@@ -172,6 +178,8 @@ impl Keyspace {
             sorted_bytes: Cell::new(0),
             reclaim: Reclaim::default(),
             packing: Packing::default(),
+            sample: Sample::default(),
+            quota_counts: QuotaCounts::default(),
             attempts: AttemptTable::default(),
             size_bytes: 0,
             freed_bytes: 0,
@@ -418,6 +426,7 @@ impl Keyspace {
             history: std::mem::take(&mut self.history),
             leases: std::mem::take(&mut self.leases),
             v2: std::mem::take(&mut self.v2),
+            quota_counts: std::mem::take(&mut self.quota_counts),
             ..Keyspace::new()
         };
         (self.size_bytes, self.packing) = (0, Packing::default());
@@ -464,6 +473,7 @@ impl Keyspace {
         self.packing.add(&record);
         let pushed = self.keys.push(key, |newest| {
             left = lease_of(newest);
+            self.quota_counts.add(key, newest, &record);
             record
         });
         self.leases.moved(&pushed.key, left, lease);
@@ -546,6 +556,9 @@ impl TruncateJob {
             let left = keyspace.keys.find(key.bytes()).map(Versions::newest);
             let lease = lease_of(left);
             keyspace.leases.moved(&key, record.lease(), lease);
+            if !keyspace.planted.has(Defect::TruncationNotCounted) {
+                (keyspace.quota_counts).remove(key.bytes(), &record, Some(left));
+            }
             keyspace.packing.truncate(revision);
             keyspace.forget(key.bytes(), &record, key_gone);
             keyspace.dropped.add(record);

@@ -1,14 +1,17 @@
 //! Figures of a shard for the metrics. Nothing here decides anything.
 
+use std::fmt;
+
 use super::Shard;
 use super::event::Status;
 use super::view::STORE_FIXED_BYTES;
 use crate::base::timeouts::TimeoutStatus;
 use crate::base::{FeatureLevel, MemberId};
 use crate::keyspace::Tally;
+use crate::keyspace::quota::QuotaFigures;
 
-/// Most that further values are expected to gain by packing. A load that trusts the limit may bring random ones.
-const EXPECTED_GAIN_MAX: f64 = 4.0;
+/// Most that further values are expected to gain by packing.
+const EXPECTED_GAIN_MAX: f64 = 32.0;
 
 /// Events since the start.
 #[derive(Clone, Copy, Debug, Default)]
@@ -45,8 +48,10 @@ pub struct Figures {
     pub tally: Tally,
     /// Size of the keyspace with packed values at their stored size.
     pub stored_bytes: u64,
-    /// Estimate of the memory that packing can still free.
-    pub freeable_bytes: u64,
+    /// Size of the values that packing has not tried, and the share of it that a sample expects to remain.
+    pub untried_bytes: u64,
+    pub sampled_share: f64,
+    pub quotas: Vec<QuotaFigures>,
     /// Writes that wait for their entry, and entries that wait for their commit.
     pub pending_writes: u64,
     pub pending_requests: u64,
@@ -73,20 +78,77 @@ pub struct Figures {
     pub removed: Vec<MemberId>,
 }
 
+/// Limit that ends the growth of a keyspace, or of a prefix.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SpaceLimit {
+    ClusterQuota,
+    MemoryBudget,
+    /// With the number of the quota.
+    PrefixBytes(u16),
+    PrefixKeys(u16),
+}
+
+impl fmt::Display for SpaceLimit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            SpaceLimit::ClusterQuota => f.write_str("--quota-backend-bytes"),
+            SpaceLimit::MemoryBudget => f.write_str("--memory-budget-bytes"),
+            SpaceLimit::PrefixBytes(number) => write!(f, "the bytes of quota {number}"),
+            SpaceLimit::PrefixKeys(number) => write!(f, "the keys of quota {number}"),
+        }
+    }
+}
+
 impl Figures {
-    /// Returns the size that the keyspace can reach here: the quota, or less if the memory budget ends before it. Further
-    /// values are expected to pack like the present ones, so that the size as a share of this tells how full the memory is.
+    /// Returns the size that the keyspace is expected to reach here: the quota, or less if the memory budget ends before it.
+    /// Untried values are expected to pack like their sample, and further values like all present ones.
     #[must_use]
     pub fn size_bytes_max(&self) -> u64 {
-        let room_bytes = self
-            .memory_budget_bytes
-            .saturating_sub(self.memory_used_bytes);
+        let freeable_bytes = self.untried_bytes as f64 * (1.0 - self.sampled_share);
+        let packed_bytes = (STORE_FIXED_BYTES + self.stored_bytes) as f64 - freeable_bytes;
+        let gain =
+            (self.status.db_size_bytes as f64 / packed_bytes.max(1.0)).min(EXPECTED_GAIN_MAX);
+        self.size_bytes_with(((self.free_memory_bytes() as f64 + freeable_bytes) * gain) as u64)
+    }
+
+    /// Returns the size that the keyspace can reach here even if packing gains nothing more.
+    #[must_use]
+    pub fn safe_size_bytes(&self) -> u64 {
+        self.size_bytes_with(self.free_memory_bytes())
+    }
+
+    /// Returns the limit of which the largest share is used, with that share.
+    #[must_use]
+    pub fn nearest_limit(&self) -> (SpaceLimit, f64) {
+        let size_bytes_max = self.size_bytes_max();
+        let limit = match size_bytes_max < self.status.db_size_quota_bytes.unsigned_abs() {
+            true => SpaceLimit::MemoryBudget,
+            false => SpaceLimit::ClusterQuota,
+        };
+        let share = self.status.db_size_bytes as f64 / size_bytes_max.max(1) as f64;
+        let of_prefixes = self.quotas.iter().flat_map(|figures| {
+            let number = figures.quota.number;
+            let limits = [
+                SpaceLimit::PrefixBytes(number),
+                SpaceLimit::PrefixKeys(number),
+            ];
+            limits.into_iter().zip(figures.used_shares())
+        });
+        of_prefixes.fold((limit, share), |nearest, (limit, share)| match share {
+            Some(share) if share > nearest.1 => (limit, share),
+            _ => nearest,
+        })
+    }
+
+    fn free_memory_bytes(&self) -> u64 {
+        self.memory_budget_bytes
+            .saturating_sub(self.memory_used_bytes)
+    }
+
+    fn size_bytes_with(&self, room_bytes: u64) -> u64 {
         let size_bytes = self.status.db_size_bytes.unsigned_abs();
         let quota_bytes = self.status.db_size_quota_bytes.unsigned_abs();
-        let gain = (size_bytes as f64 / (STORE_FIXED_BYTES + self.stored_bytes) as f64)
-            .min(EXPECTED_GAIN_MAX);
-        let room_bytes = room_bytes.saturating_add(self.freeable_bytes) as f64 * gain;
-        quota_bytes.min(size_bytes.saturating_add(room_bytes as u64))
+        quota_bytes.min(size_bytes.saturating_add(room_bytes))
     }
 }
 
@@ -111,7 +173,9 @@ impl Shard {
             heap_hole_bytes: self.state.heap.usage.hole_bytes,
             tally: keyspace.tally(),
             stored_bytes: keyspace.stored_bytes(),
-            freeable_bytes: keyspace.freeable_bytes(),
+            untried_bytes: keyspace.untried_bytes(),
+            sampled_share: keyspace.sampled_share(),
+            quotas: self.quota_figures(),
             pending_writes: self.requests.writes.len() as u64
                 + last.saturating_sub(self.raft.commit().0),
             pending_requests: self.requests.pending.len() as u64,

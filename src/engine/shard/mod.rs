@@ -432,6 +432,7 @@ impl Shard {
         self.memory_measured(memory_used_bytes, now);
         self.plan_packing();
         self.plan_offloading();
+        self.state.keyspace.measure_quota_rates(now);
         self.storage.checkpoints.tick(now);
         self.requests.forwards.tick();
         self.delays.tick(&self.raft, now);
@@ -495,6 +496,12 @@ impl Shard {
                 {
                     *ttl_seconds = (*ttl_seconds).max(self.lease_seconds_min());
                 }
+                if let WriteRequest::Auth(change) = &request
+                    && matches!(origin, Origin::Client(_))
+                    && let Err(refusal) = self.check_quota_level(change)
+                {
+                    return self.refuse(origin, refusal);
+                }
                 if let WriteRequest::Lease(LeaseRequest::KeepAlive(leases)) = request {
                     return self.take_renewal(origin, deadline, caller, leases);
                 }
@@ -528,6 +535,7 @@ impl Shard {
             LocalRequest::ReadMode => Response::ReadMode(cluster.read_mode()),
             LocalRequest::Timeouts => Response::Timeouts(Box::new(self.timeout_status())),
             LocalRequest::Shards => Response::Shards(vec![self.shard_status()]),
+            LocalRequest::Quotas => Response::Quotas(self.quota_figures()),
             LocalRequest::Figures => Response::Figures(Box::new(self.figures())),
             LocalRequest::User => Response::Auth(AuthResponse::User(caller.user().cloned())),
             LocalRequest::RequireRoot => Response::Permitted,

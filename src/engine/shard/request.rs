@@ -14,6 +14,7 @@ use crate::base::{ClusterId, Index, Instant, LeaseId, MemberId, ShardId, Term};
 use crate::keyspace::auth::{
     self, AuthError, AuthTable, Permission, Principal, Proof, TokenDigest,
 };
+use crate::keyspace::quota::{QuotaError, QuotaFigures};
 use crate::keyspace::read::cursor::Cursor;
 use crate::keyspace::read::events::Event;
 use crate::keyspace::read::usage::{UsagePage, UsageScan};
@@ -279,7 +280,7 @@ pub enum WriteRequest {
     /// Cluster.MemberAdd, MemberRemove, MemberPromote and MemberUpdate, and Admin.SetReadMode. Each waits until
     /// the one before is committed.
     Membership(MembershipRequest),
-    /// Change of users and roles.
+    /// Change of users, roles or quotas.
     Auth(auth::Change),
     /// Maintenance.Downgrade.
     Downgrade(DowngradeRequest),
@@ -320,6 +321,8 @@ pub enum LocalRequest {
     User,
     /// Admin.Shards.
     Shards,
+    /// Admin.Quotas.
+    Quotas,
     /// Figures for the metrics.
     Figures,
 }
@@ -606,6 +609,8 @@ pub enum Response {
     Root(Box<RootView>),
     /// To [`LocalRequest::Shards`], in the order of the ids.
     Shards(Vec<ShardStatus>),
+    /// To [`LocalRequest::Quotas`], in the order of the prefixes.
+    Quotas(Vec<QuotaFigures>),
     /// To a step of a downgrade: the version of the cluster before it.
     Downgrade((u32, u32)),
     /// To a request for figures.
@@ -671,7 +676,7 @@ pub struct Member {
 }
 
 /// Why a shard refuses a request. `rpc/status.rs` turns each into etcd's code and text.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// The keyspace says no.
     #[error(transparent)]
@@ -759,6 +764,15 @@ pub enum Refusal {
     /// The phase of a migration does not allow this.
     #[error(transparent)]
     Migration(#[from] MigrationRefusal),
+    /// The write exceeds the quota of a prefix, or the quotas cannot be changed so. No member retries it.
+    #[error(transparent)]
+    Quota(Box<QuotaError>),
+}
+
+impl From<QuotaError> for Refusal {
+    fn from(error: QuotaError) -> Refusal {
+        Refusal::Quota(Box::new(error))
+    }
 }
 
 impl Refusal {

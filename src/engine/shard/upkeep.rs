@@ -50,6 +50,7 @@ impl Shard {
         if self.state.keyspace.holds_compacted() {
             self.end_costly_cursors(now);
         }
+        self.follow_quotas();
         self.state.reclaim(steps);
         if self.state.keyspace.snapshot_count() > 0 || self.memory.awaits_snapshots {
             self.limit_snapshots(now);

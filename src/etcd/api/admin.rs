@@ -102,7 +102,7 @@ pub fn shards_response(
         revision: shard.figures.revision.cast_signed(),
         db_size: shard.figures.status.db_size_bytes,
         is_learner: shard.figures.status.is_learner,
-        db_size_max: shard.figures.size_bytes_max().cast_signed(),
+        db_size_max: shard.figures.safe_size_bytes().cast_signed(),
     };
     pb::ShardsResponse {
         header,

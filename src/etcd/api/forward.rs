@@ -321,6 +321,7 @@ pub fn encode_response(response: &Response) -> Option<(Method, Bytes)> {
         | Response::Auth(_)
         | Response::Root(_)
         | Response::Shards(_)
+        | Response::Quotas(_)
         | Response::Figures(_)
         | Response::Usage(_)
         | Response::Versions(_)

@@ -26,7 +26,7 @@ use super::status::{self, Code, Status};
 use super::usage::{self, UsageQuery};
 use super::{
     admin, auth, cluster, convert, downgrade, election, health, kv, lease, lock, maintenance,
-    migration, nested, timeouts, watch,
+    migration, nested, quotas, timeouts, watch,
 };
 
 /// Request of a client, as its message was read.
@@ -99,7 +99,7 @@ impl Recipe {
 
 impl Call {
     /// Returns whether a learner accepts it. As in etcd, that is Status, Snapshot and serializable ranges, and here also
-    /// the read mode, the shards and the usage.
+    /// the read mode, the shards, the quotas and the usage.
     #[must_use]
     pub fn suits_learner(&self) -> bool {
         match self {
@@ -107,7 +107,8 @@ impl Call {
                 LocalRequest::Status
                 | LocalRequest::ReadMode
                 | LocalRequest::Timeouts
-                | LocalRequest::Shards,
+                | LocalRequest::Shards
+                | LocalRequest::Quotas,
             )) => true,
             Call::Ask(Request::Read(ReadRequest::Range(range))) => range.serializable,
             Call::Recipe(Recipe::Snapshot(_) | Recipe::Usage(_)) => true,
@@ -216,6 +217,9 @@ methods! {
     ReplaceMember "/kontiki.Admin/ReplaceMember" admin::replace_member;
     Shards "/kontiki.Admin/Shards" admin::shards;
     Usage "/kontiki.Admin/Usage" usage::read, "kontiki/usage";
+    SetQuota "/kontiki.Admin/SetQuota" quotas::set;
+    RemoveQuota "/kontiki.Admin/RemoveQuota" quotas::remove;
+    Quotas "/kontiki.Admin/Quotas" quotas::list, "kontiki/quotas";
     Migration "/kontiki.Admin/Migration" migration::state;
     Migrate "/kontiki.Admin/Migrate" migration::step;
     V2Tree "/kontiki.Admin/V2Tree" admin::v2_tree;
@@ -383,6 +387,7 @@ pub fn encode(identity: &Identity, header: &Header, response: Response) -> Resul
             convert::frame(&DefragmentResponse { header: None })
         }
         Response::Shards(shards) => convert::frame(&admin::shards_response(header, shards)),
+        Response::Quotas(all) => convert::frame(&quotas::response(header, all)),
         Response::Auth(response) => auth::response(header, response),
         Response::MemberAdded { member, members } => {
             convert::frame(&cluster::member_add_response(header, *member, members))

@@ -39,6 +39,7 @@ pub mod method;
 mod migration;
 mod nested;
 pub mod pb;
+pub mod quotas;
 pub mod range_stream;
 pub mod status;
 pub mod timeouts;

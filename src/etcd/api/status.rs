@@ -5,6 +5,7 @@
 use std::borrow::Cow;
 
 use kontiki_engine::keyspace::auth::AuthError;
+use kontiki_engine::keyspace::quota::QuotaError;
 use kontiki_engine::keyspace::request::KeyspaceError;
 use kontiki_engine::raft::Outage;
 use kontiki_engine::shard::event::{MembershipRefusal, Refusal};
@@ -165,6 +166,10 @@ statuses! {
     NO_SPACE = ResourceExhausted, "etcdserver: mvcc: database space exceeded";
     /// A queue is full, or a memory budget is used up. etcd declares it as ResourceExhausted, which is lost on the wire.
     TOO_MANY_REQUESTS = Unknown, "etcdserver: too many requests";
+    /// The writes of a prefix exceed the rate of its quota.
+    RATE_EXCEEDED = ResourceExhausted, "etcdserver: too many requests";
+    /// A limit of a quota is below -1.
+    NEGATIVE_LIMIT = InvalidArgument, "kontiki: a limit must be zero or more, or -1 for none";
     /// No leader is known.
     NO_LEADER = Unavailable, "etcdserver: no leader";
     /// No leader is known for a Go client's renewals. With etcd's text, that client would end sessions that require a leader.
@@ -294,7 +299,23 @@ impl From<Refusal> for Status {
             Refusal::Stopped => STOPPED,
             Refusal::Membership(refusal) => refusal.into(),
             Refusal::Auth(error) => error.into(),
+            Refusal::Quota(error) => (*error).into(),
         }
+    }
+}
+
+impl From<QuotaError> for Status {
+    fn from(error: QuotaError) -> Status {
+        let code = match error {
+            QuotaError::Rate => return RATE_EXCEEDED,
+            QuotaError::Bytes { .. } | QuotaError::Keys { .. } | QuotaError::TooMany => {
+                Code::ResourceExhausted
+            }
+            QuotaError::Length => Code::InvalidArgument,
+            QuotaError::NotFound { .. } => Code::NotFound,
+            QuotaError::Nested { .. } | QuotaError::Level { .. } => Code::FailedPrecondition,
+        };
+        Status::new(code, format!("kontiki: {error}"))
     }
 }
 

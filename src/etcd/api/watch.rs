@@ -122,7 +122,7 @@ impl Wanted {
 }
 
 /// Error in a request for a watch, which ends only that watch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WatchRefusal {
     /// The end of the range is not behind its begin.
     #[error("mvcc: watcher range is empty")]

@@ -11,10 +11,11 @@ use super::ReadAt;
 use super::bbolt::File;
 use super::buckets::{Sink, put};
 use super::import::{ImportError, damaged};
+use super::quotas;
 use super::records::{Field, next_field, put_number, put_text};
 
 /// Buckets that [`import`] reads.
-pub const BUCKETS: [&str; 3] = ["auth", "authRoles", "authUsers"];
+pub const BUCKETS: [&str; 4] = ["auth", "authRoles", "authUsers", quotas::BUCKET];
 
 /// Turns a name and its record into changes.
 type Parse = fn(String, &[u8]) -> Option<Vec<Change>>;
@@ -25,7 +26,7 @@ pub fn version(table: &AuthTable) -> u64 {
     table.version()
 }
 
-/// Users and roles outside a snapshot, as the rows of [`BUCKETS`]. The protobuf form is stored in backups.
+/// Users, roles and quotas outside a snapshot, as the rows of [`BUCKETS`]. The protobuf form is stored in backups.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Rows {
     #[prost(message, repeated, tag = "1")]
@@ -45,6 +46,7 @@ impl Rows {
     pub fn of(table: &AuthTable) -> Rows {
         let mut rows = Rows::default();
         export(table, &mut rows);
+        quotas::export(table.quotas(), &mut rows);
         rows
     }
 }
@@ -135,6 +137,7 @@ pub fn import<R: ReadAt + ?Sized>(file: &File<'_, R>) -> Result<AuthTable, Impor
             Ok(())
         })?;
     }
+    quotas::import(file, &mut table)?;
     table.apply(&Change::Revision(revision));
     if is_enabled {
         table.apply(&Change::Enable);

@@ -35,6 +35,7 @@ pub(super) fn put_before_keys(auth: &AuthTable, part: Option<&Part>, sink: &mut 
     if let Some(part) = part {
         part.export(sink);
     }
+    super::quotas::export(auth.quotas(), sink);
 }
 
 /// Puts leases in etcd's order: that of their ids without a sign.

@@ -19,6 +19,7 @@ pub mod hash;
 pub mod import;
 mod order;
 pub mod part;
+pub mod quotas;
 pub mod records;
 #[cfg(test)]
 mod tests;

@@ -285,8 +285,8 @@ pub(crate) fn fields(observed: &Observed, answer: &Answer, has_reads: bool) -> O
     if observed.shard != ShardId::ROOT {
         fields.number("shard", observed.shard.0);
     }
-    match answer.result {
-        Ok(Response::V2(ref reply)) => {
+    match &answer.result {
+        Ok(Response::V2(reply)) => {
             fields.number("index", reply.index);
             fields.outcome(reply.outcome.as_ref().map_or("failed", |_| "ok"), None);
         }
@@ -300,7 +300,7 @@ pub(crate) fn fields(observed: &Observed, answer: &Answer, has_reads: bool) -> O
                 Refusal::TimedOut | Refusal::TimedOutBy(_) => "unknown",
                 _ => "failed",
             };
-            fields.outcome(outcome, Some(&refusal.into()));
+            fields.outcome(outcome, Some(&refusal.clone().into()));
         }
     }
     Some(text)
@@ -451,7 +451,24 @@ impl Fields<'_> {
                 self.text("role", role);
                 self.range(key, range_end);
             }
-            Change::Enable | Change::Disable | Change::Login { .. } | Change::Revision(_) => {}
+            Change::SetQuota(change) => {
+                self.text("prefix", &change.prefix);
+                for (name, limit) in [
+                    ("bytes", change.bytes),
+                    ("keys", change.keys),
+                    ("writes_per_second", change.writes_per_second),
+                ] {
+                    if let Some(limit) = limit {
+                        self.number(name, limit.cast_signed());
+                    }
+                }
+            }
+            Change::RemoveQuota { prefix } => self.text("prefix", prefix),
+            Change::Enable
+            | Change::Disable
+            | Change::Login { .. }
+            | Change::Revision(_)
+            | Change::QuotaRevision(_) => {}
         }
     }
 

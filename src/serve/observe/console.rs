@@ -63,6 +63,8 @@ impl Console {
         let facts = facts(&gathered, root, metrics);
         let total =
             |of: fn(&Figures) -> u64| figures.iter().map(|(_, shard)| of(shard)).sum::<u64>();
+        let limits = figures.iter().map(|(_, shard)| shard.nearest_limit());
+        let (limit, used_share) = limits.max_by(|a, b| a.1.total_cmp(&b.1))?;
         let time_ms = gathered.wall.as_millis() as u64;
         Some(json!({
             "time_ms": time_ms,
@@ -76,6 +78,7 @@ impl Console {
             "quota_bytes": total(|shard| shard.status.db_size_quota_bytes.unsigned_abs()),
             "memory_bytes": root.memory_used_bytes,
             "memory_budget_bytes": root.memory_budget_bytes,
+            "nearest_limit": {"name": limit.to_string(), "used_share": used_share},
             "leases": root.leases,
             "watches": metrics.sum(|core| &core.watches),
             "connections": metrics.sum(|core| &core.connections),

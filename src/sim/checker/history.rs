@@ -530,6 +530,7 @@ fn wrote(response: &Response) -> Option<bool> {
         | Response::Permitted
         | Response::Root(_)
         | Response::Shards(_)
+        | Response::Quotas(_)
         | Response::Figures(_)
         | Response::V2(_)
         | Response::Usage(_)

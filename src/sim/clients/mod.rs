@@ -243,6 +243,9 @@ impl Cluster {
         match self.history.answer(operation, revision, &answer.result)? {
             Outcome::Done => self.statistics.done += 1,
             Outcome::Declined => self.statistics.declined += 1,
+            Outcome::Refused if matches!(answer.result, Err(Refusal::Quota(_))) => {
+                self.statistics.over_quota += 1;
+            }
             outcome @ (Outcome::Refused | Outcome::Unknown) => {
                 if asked.must_succeed {
                     return Err(broken(
@@ -292,6 +295,7 @@ pub(super) fn kind_of(result: &Result<Response, Refusal>) -> &'static str {
         Err(Refusal::NoLeaderInTime) => "no leader in time",
         Err(Refusal::TooManyRequests) => "too many requests",
         Err(Refusal::NoSpace) => "no space",
+        Err(Refusal::Quota(_)) => "over quota",
         Err(Refusal::NeedsRoom(_)) => "needs room",
         Err(Refusal::SpansShards(..)) => "several shards",
         Err(Refusal::RespondLocally) => panic!("a message between members has reached a client"),

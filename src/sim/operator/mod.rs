@@ -8,6 +8,7 @@
 pub mod quotas;
 mod rolling;
 pub mod runbooks;
+mod tenants;
 pub mod upgrades;
 
 use std::collections::BTreeMap;
@@ -117,7 +118,7 @@ impl Cluster {
             .is_some_and(|leader| self.order_step(leader, &[], step))
     }
 
-    /// Changes one of a few users and roles, and plans the next change. Many of these changes are refused.
+    /// Changes one of a few users, roles and quotas, and plans the next change. Many of these changes are refused.
     pub(super) fn order_auth_change(&mut self) {
         let after = self.dice.around(AUTH_INTERVAL);
         self.plan_in(after, Next::Auth);
@@ -130,7 +131,7 @@ impl Cluster {
             format!("r{}", self.dice.below(2)),
         );
         let (key, range_end) = (vec![b'a' + self.dice.below(2) as u8], Vec::new());
-        let change = match self.dice.below(12) {
+        let change = match self.dice.below(15) {
             0 | 1 => Change::AddUser {
                 user,
                 password: None,
@@ -153,7 +154,8 @@ impl Cluster {
                 range_end,
             },
             10 => Change::DeleteUser { user },
-            _ => Change::DeleteRole { role },
+            11 => Change::DeleteRole { role },
+            _ => self.draw_quota_change(),
         };
         let request = Request::Write(WriteRequest::Auth(change));
         self.order(at, request, Kind::Auth, "users and roles", at);

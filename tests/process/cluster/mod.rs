@@ -31,6 +31,7 @@ mod packed_readers;
 mod packed_writes;
 mod peak_memory;
 mod progress;
+mod quotas;
 mod read_errors;
 mod read_mode;
 mod readers;

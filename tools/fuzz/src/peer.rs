@@ -9,6 +9,7 @@ use kontiki_engine::base::{Incarnation, Index, Instant, MemberId, ShardId, Term}
 use kontiki_engine::frame::{
     Encoder, FRAME_HEADER_BYTES, Frame, FrameEncoder, FrameHeader, FrameLabel, Records,
 };
+use kontiki_engine::keyspace::quota::QuotaError;
 use kontiki_engine::keyspace::request::{PutRequest, RequestOp, TxnRequest};
 use kontiki_engine::raft::{Append, Body, Entries, Heartbeat, Message, Position};
 use kontiki_engine::shard::event::{Header, Member, PeerMessage, Refusal, WriteRequest};
@@ -161,6 +162,15 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
             index: Index(2),
             header: Header::default(),
             result: Err(Refusal::TimedOut),
+        },
+        PeerMessage::Forwarded {
+            request: 2,
+            index: Index(2),
+            header: Header::default(),
+            result: Err(QuotaError::NotFound {
+                prefix: "/a/".into(),
+            }
+            .into()),
         },
         PeerMessage::Introduce(Member {
             id: MemberId(1),

@@ -74,9 +74,11 @@ type Count = fn(&Statistics) -> u64;
 
 /// So much must happen in a hundred seeds of at least three members and ten minutes each: fewer, and the seeds are not worth
 /// what they seem to be.
-const MINIMUMS_PER_100_SEEDS: [(&str, u64, Count); 39] = [
+const MINIMUMS_PER_100_SEEDS: [(&str, u64, Count); 41] = [
     ("runbooks", 12, |all| all.runbooks),
     ("changes of users and roles", 5_000, |all| all.auth_changes),
+    ("recounts of quotas", 50_000, |all| all.quota_recounts),
+    ("writes over a quota", 500, |all| all.over_quota),
     ("graceful stops", 500, |all| all.stops),
     ("upgraded members", 25, |all| all.upgrades),
     ("differences", 30_000, |all| all.differences),

@@ -2,12 +2,13 @@
 //!
 //! A snapshot is added after its manifest is stored, and dropped before retention removes it. So a kill causes no fault.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::PoisonError;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use kontiki_engine::keyspace::auth::AuthTable;
 use kontiki_etcd::backup::auth::{self, Rows};
+use kontiki_etcd::backup::quotas;
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
@@ -146,7 +147,11 @@ impl NewestUsers {
         let rows = bytes.and_then(|bytes| Rows::decode(&bytes[..]).ok());
         let bucket = |name: &'static str| {
             let mut buckets = rows.as_ref()?.buckets.iter();
-            let rows = buckets.find(|bucket| bucket.name == name)?.rows.clone();
+            let rows = match buckets.find(|bucket| bucket.name == name) {
+                // The snapshot may have quotas that were removed since.
+                None if name == quotas::BUCKET => BTreeMap::new(),
+                found => found?.rows.clone(),
+            };
             let rows = rows.into_iter().map(|(key, row)| (key.into(), row.into()));
             Some((name, rows.collect()))
         };

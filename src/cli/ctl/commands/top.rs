@@ -101,7 +101,7 @@ impl Top {
 
 fn show(rows: &[Row], out: Printer) -> Outcome {
     let titles = format!(
-        "endpoint, role, {}",
+        "endpoint, role, {}, nearest limit",
         COLUMNS.map(|(title, ..)| title).join(", ")
     );
     let table = Table::new(&titles, rows.iter().map(Row::cells));
@@ -141,10 +141,12 @@ impl Reading {
 
 impl Row<'_> {
     fn cells(&self) -> Vec<String> {
+        let nearest = self.after.metrics.nearest_limit();
         let figures = COLUMNS.map(|(_, _, source, text)| source(self).map_or("-".to_owned(), text));
         [
             &[self.endpoint, self.role()].map(str::to_owned)[..],
             &figures,
+            &[nearest.map_or("-".to_owned(), |nearest| nearest.to_string())],
         ]
         .concat()
     }
@@ -158,6 +160,9 @@ impl Row<'_> {
                 figure => json!(figure),
             };
         }
+        let nearest = self.after.metrics.nearest_limit();
+        object["nearest_limit_used_ratio"] = json!(nearest.as_ref().map(|it| it.used_share));
+        object["nearest_limit"] = json!(nearest.map(|it| it.name));
         object
     }
 

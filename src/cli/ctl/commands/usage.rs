@@ -12,7 +12,7 @@ use kontiki_etcd::api::usage::{ROWS_DEFAULT, ROWS_MAX, busiest};
 use crate::connect::flags::Flags;
 use crate::connect::keys::bytes;
 use crate::ctl::output::{Format, Table, size};
-use crate::ctl::quoting::quote;
+use crate::ctl::quoting::quote_if_needed;
 use crate::terminal::failure::{Failure, Outcome};
 use crate::terminal::print;
 
@@ -86,9 +86,13 @@ impl Usage {
             1 => format!("at {}", client.endpoint()),
             count => format!("at {} of {count} endpoints", count - missing.len()),
         };
+        let nearest = client.metrics().nearest_limit();
+        let room = nearest.map_or(String::new(), |nearest| {
+            format!("\nNearest limit: {nearest} is used.\n")
+        });
         match out.format {
-            Format::Table => print(report(&response, &place, Table::with_frame)),
-            _ => out.show(&response, report(&response, &place, Table::bare)),
+            Format::Table => print(report(&response, &place, Table::with_frame) + &room),
+            _ => out.show(&response, report(&response, &place, Table::bare) + &room),
         }?;
         if missing.is_empty() {
             return Ok(());
@@ -173,7 +177,7 @@ fn report(response: &UsageResponse, place: &str, draw: fn(&Table) -> String) -> 
             ]
         };
         let rows = response.prefixes.iter();
-        let rows = rows.map(|usage| row(shown(&usage.prefix), usage));
+        let rows = rows.map(|usage| row(quote_if_needed(&usage.prefix), usage));
         let table = Table::new(
             "prefix, keys, size, old versions, history size, stored",
             rows.chain([row("(total)".to_owned(), total)]),
@@ -201,7 +205,7 @@ fn report(response: &UsageResponse, place: &str, draw: fn(&Table) -> String) -> 
     };
     let row = |busy: &Busy| {
         vec![
-            shown(&busy.name),
+            quote_if_needed(&busy.name),
             rate(busy.writes),
             rate(busy.reads),
             size((busy.bytes / seconds).cast_signed()),
@@ -218,13 +222,4 @@ fn report(response: &UsageResponse, place: &str, draw: fn(&Table) -> String) -> 
         }
     }
     parts.join("\n")
-}
-
-/// Returns a name, in quotes if it has blanks or needs escapes.
-fn shown(name: &[u8]) -> String {
-    let quoted = quote(name);
-    match &quoted[1..quoted.len() - 1] {
-        bare if bare.as_bytes() == name && !bare.contains(' ') => bare.to_owned(),
-        _ => quoted,
-    }
 }

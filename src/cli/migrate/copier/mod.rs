@@ -263,7 +263,10 @@ impl Copier {
         let (position, file) = (snapshot.positions.remove(0), snapshot.files.remove(0));
         let file = PacedFile(file);
         let database = open_database(&file).map_err(Failure::error)?;
-        let (floor, users) = (import::compacted(&database)?, auth::import(&database)?);
+        let (floor, users) = (
+            import::compacted(&database)?,
+            auth::import(&database)?.without_quotas(),
+        );
         let last = position.revision;
         let compare =
             |target: &mut Target| history::compare_snapshot(target, &database, floor, last);

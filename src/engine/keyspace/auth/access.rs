@@ -65,7 +65,7 @@ impl AuthTable {
             }
             Proof::SignedToken(revision) => {
                 // A client that manages users goes on with its token, as in etcd. So does a stream of renewals.
-                let is_old = matches!(need, Need::Keys(..)) && revision < self.revision;
+                let is_old = matches!(need, Need::Keys(..)) && revision < self.rights_revision;
                 require(has_password_of(revision) && !is_old, AuthError::OldRevision)?;
             }
         }

@@ -1,4 +1,4 @@
-//! Changes of users and roles. Their archive is the same in the log, in checkpoints and in forwards.
+//! Changes of users, roles and quotas. Their archive is the same in the log, in checkpoints and in forwards.
 
 use rkyv::rancor::Failure;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -6,6 +6,7 @@ use sha2::{Digest, Sha256};
 
 use super::Permission;
 use crate::frame;
+use crate::keyspace::quota::QuotaChange;
 
 /// Hash of a token. The log holds only this, so its reader cannot use the token.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -69,11 +70,26 @@ pub enum Change {
     },
     /// Sets the revision. Only checkpoints hold it.
     Revision(u64),
+    SetQuota(Box<QuotaChange>),
+    RemoveQuota {
+        prefix: String,
+    },
+    /// Sets the revision as a change of quotas does, which ends no token. Only checkpoints hold it.
+    QuotaRevision(u64),
 }
 
 const _: () = assert!(size_of::<ArchivedChange>() == 33);
 
 impl Change {
+    /// Returns whether this needs [`Feature::Quotas`](crate::base::Feature::Quotas).
+    #[must_use]
+    pub fn is_of_quotas(&self) -> bool {
+        matches!(
+            self,
+            Change::SetQuota(_) | Change::RemoveQuota { .. } | Change::QuotaRevision(_)
+        )
+    }
+
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let archive = rkyv::to_bytes::<Failure>(self);

@@ -1,4 +1,4 @@
-//! Users, roles and permissions.
+//! Users, roles and permissions. Their table also holds the quotas.
 //!
 //! The leader checks a [`Change`] against its table and logs it. Every member then applies it without a further check.
 //! Passwords and tokens arrive here as hashes only.
@@ -19,6 +19,7 @@ pub use self::change::{Change, TokenDigest};
 pub use self::merged::MergedPermissions;
 use self::merged::RoleSet;
 pub use self::role::{Access, Permission, Role};
+use super::quota::Quotas;
 use crate::base::limits::{
     AUTH_BYTES_MAX, AUTH_LEASE_LOOKUPS_MAX, AUTH_NAME_BYTES_MAX, AUTH_ROLE_PERMISSIONS_MAX,
 };
@@ -104,14 +105,17 @@ impl User {
     }
 }
 
-/// All users and roles at one index of the log.
+/// All users, roles and quotas at one index of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuthTable {
     is_enabled: bool,
-    /// Counts the changes of users and roles, from 1.
+    /// Counts the changes, from 1.
     revision: u64,
+    /// Revision of the last change that was not one of quotas. Older signed tokens are invalid.
+    rights_revision: u64,
     users: BTreeMap<String, User>,
     roles: BTreeMap<String, Role>,
+    quotas: Quotas,
     size_bytes: usize,
     /// Allocation that each change replaces. It tells two tables apart where the revision does not: after a truncation.
     stamp: Arc<()>,
@@ -122,8 +126,10 @@ impl Default for AuthTable {
         AuthTable {
             is_enabled: false,
             revision: 1,
+            rights_revision: 1,
             users: BTreeMap::new(),
             roles: BTreeMap::new(),
+            quotas: Quotas::default(),
             size_bytes: 0,
             stamp: Arc::new(()),
         }
@@ -141,16 +147,34 @@ impl AuthTable {
         self.revision
     }
 
+    /// Returns the revision of the last change that may have ended tokens.
+    #[must_use]
+    pub fn rights_revision(&self) -> u64 {
+        self.rights_revision
+    }
+
+    /// Returns whether anything but quotas was ever set. A snapshot does not say which changes have raised its revision.
+    #[must_use]
+    pub fn has_had_users(&self) -> bool {
+        self.is_enabled
+            || !(self.users.is_empty() && self.roles.is_empty())
+            || self.rights_revision > 1 && self.quotas.all().is_empty()
+    }
+
     /// Returns a number that rises with each change. Enabling authentication keeps the revision.
     #[must_use]
     pub fn version(&self) -> u64 {
         self.revision.saturating_mul(2) | u64::from(self.is_enabled)
     }
 
-    /// Returns the size that counts towards [`AUTH_BYTES_MAX`].
+    /// Returns the size that counts towards [`AUTH_BYTES_MAX`], and that of the quotas.
     #[must_use]
     pub fn size_bytes(&self) -> usize {
+        let quotas = self.quotas.all().iter();
         self.size_bytes
+            + quotas
+                .map(|quota| item_bytes(&quota.prefix, 0))
+                .sum::<usize>()
     }
 
     #[must_use]
@@ -161,6 +185,12 @@ impl AuthTable {
     #[must_use]
     pub fn roles(&self) -> &BTreeMap<String, Role> {
         &self.roles
+    }
+
+    #[inline]
+    #[must_use]
+    pub fn quotas(&self) -> &Quotas {
+        &self.quotas
     }
 
     pub fn user(&self, name: &str) -> Result<&User, AuthError> {
@@ -178,7 +208,7 @@ impl AuthTable {
         user.password.as_deref().ok_or(AuthError::NoPassword)
     }
 
-    /// Checks a change by etcd's rules. Returns false if it is allowed and changes nothing.
+    /// Checks a change of users or roles by etcd's rules. Returns false if it is allowed and changes nothing.
     pub fn check(&self, change: &Change) -> Result<bool, AuthError> {
         let keeps_root =
             |hits_root: bool| require(!(self.is_enabled && hits_root), AuthError::InvalidChange);
@@ -261,17 +291,23 @@ impl AuthTable {
                 // The password may have changed while it was compared.
                 require(self.user(user)?.since <= *revision, AuthError::LoginFailed)?;
             }
-            Change::Revision(_) => return Err(AuthError::InvalidChange),
+            Change::Revision(_)
+            | Change::SetQuota(_)
+            | Change::RemoveQuota { .. }
+            | Change::QuotaRevision(_) => return Err(AuthError::InvalidChange),
         }
         Ok(true)
     }
 
     /// Applies a change. One that names a missing user or role only moves the revision.
     pub fn apply(&mut self, change: &Change) {
-        self.revision = match change {
-            Change::Enable | Change::Login { .. } => self.revision,
-            Change::Revision(revision) => *revision,
-            _ => self.revision.saturating_add(1),
+        let next = self.revision.saturating_add(1);
+        (self.revision, self.rights_revision) = match change {
+            Change::Enable | Change::Login { .. } => (self.revision, self.rights_revision),
+            Change::Revision(revision) => (*revision, *revision),
+            Change::QuotaRevision(revision) => (*revision, self.rights_revision),
+            Change::SetQuota(_) | Change::RemoveQuota { .. } => (next, self.rights_revision),
+            _ => (next, next),
         };
         self.stamp = Arc::new(());
         let since = self.revision;
@@ -343,7 +379,9 @@ impl AuthTable {
                     self.size_bytes -= item_bytes(role, gone.size_bytes());
                 }
             }
-            Change::Login { .. } | Change::Revision(_) => {}
+            Change::SetQuota(change) => self.quotas.set(change),
+            Change::RemoveQuota { prefix } => self.quotas.remove(prefix),
+            Change::Login { .. } | Change::Revision(_) | Change::QuotaRevision(_) => {}
         }
     }
 
@@ -369,7 +407,7 @@ impl AuthTable {
         }
     }
 
-    /// Returns a hash of the users and roles. Members compare it, so it must never change for the same table.
+    /// Returns a hash of the users, roles and quotas. Members compare it, so it must never change for the same table.
     ///
     /// Revisions and the order of permissions are left out: after a checkpoint of a released version, which could apply a
     /// change twice, they may differ between healthy members.
@@ -377,7 +415,7 @@ impl AuthTable {
     pub fn digest(&self) -> u64 {
         let changes = self.changes().into_iter();
         changes
-            .filter(|change| !matches!(change, Change::Revision(_)))
+            .filter(|change| !matches!(change, Change::Revision(_) | Change::QuotaRevision(_)))
             .map(|change| xxhash_rust::xxh3::xxh3_64(&change.encode()))
             .fold(0, u64::wrapping_add)
     }
@@ -409,8 +447,23 @@ impl AuthTable {
             }));
         }
         changes.extend(self.is_enabled.then_some(Change::Enable));
-        changes.push(Change::Revision(self.revision));
+        let quotas = self.quotas.all().iter();
+        changes.extend(quotas.map(|quota| Change::SetQuota(Box::new(quota.to_change()))));
+        changes.push(Change::Revision(self.rights_revision));
+        if self.revision != self.rights_revision {
+            changes.push(Change::QuotaRevision(self.revision));
+        }
         changes
+    }
+
+    /// Returns the same users and roles at the same revision, without the quotas.
+    #[must_use]
+    pub fn without_quotas(&self) -> AuthTable {
+        AuthTable {
+            rights_revision: self.revision,
+            quotas: Quotas::default(),
+            ..self.clone()
+        }
     }
 }
 

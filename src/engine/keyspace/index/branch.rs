@@ -107,6 +107,15 @@ impl<P: Part> Branch<P> {
         }
     }
 
+    /// Returns the part with the key that has `count` held keys before it. Takes the keys of the earlier parts from `count`.
+    pub(super) fn holding(&self, count: &mut usize) -> Option<&P> {
+        self.parts.iter().find(|part| {
+            let rest = count.checked_sub(part.count().held);
+            *count = rest.unwrap_or(*count);
+            rest.is_none()
+        })
+    }
+
     /// All parts.
     pub(in crate::keyspace) fn parts(&self) -> &[P] {
         &self.parts

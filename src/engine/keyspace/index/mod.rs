@@ -97,6 +97,12 @@ impl KeyIndex {
         self.branches.count().live
     }
 
+    /// Returns the key that has `count` held keys before it.
+    pub(super) fn nth(&self, mut count: usize) -> Option<&Key> {
+        let leaf = self.branches.holding(&mut count)?.holding(&mut count)?;
+        Some(leaf.key(count))
+    }
+
     /// Visits the keys of `span` in either direction, until `visit` breaks with the bound that its key has in the rest.
     /// Then takes the visited part from `span`, and returns true.
     pub(super) fn walk(

@@ -339,6 +339,7 @@ impl Keyspace {
             return false;
         };
         self.forget(key.bytes(), &record, key_gone);
+        (self.quota_counts).remove(key.bytes(), &record, key_gone.then_some(None));
         if self.snapshots.is_empty()
             || !self
                 .snapshots

@@ -6,4 +6,5 @@ pub mod pack_job;
 pub(super) mod packing;
 pub mod pipeline;
 pub mod relocate;
+pub(super) mod sample;
 pub(super) mod sweep;

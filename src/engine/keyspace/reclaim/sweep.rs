@@ -56,6 +56,7 @@ impl Sweep {
                 keyspace.size_bytes -= version_bytes(&record);
                 keyspace.freed_bytes += stored_version_bytes(&record);
                 keyspace.packing.remove(&record);
+                keyspace.quota_counts.remove(key.bytes(), &record, None);
                 keyspace.tally.reclaimed += 1;
                 keyspace.tally.swept += 1;
                 let snapshots = &mut keyspace.snapshots;

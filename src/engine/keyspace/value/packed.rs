@@ -77,7 +77,7 @@ impl Plain<'_> {
     /// Returns this version compressed alone, if that saves a quarter.
     pub(in crate::keyspace) fn pack_alone(&self, steps: &mut Steps) -> Option<Record> {
         let size = self.value_bytes();
-        let packed = self.pack(None, size - size / 4);
+        let packed = self.pack(None, alone_bytes_max(size));
         // zstd gives up early on random bytes.
         let passes = if packed.is_some() { 4 } else { 1 };
         steps.take_many(DIFFERENCE_STEPS + passes * Steps::of_bytes(size));
@@ -316,4 +316,16 @@ impl HeldVersion {
     pub fn prefetch_value(&self) {
         crate::keyspace::index::prefetch::prefetch_value(&self.record);
     }
+}
+
+/// Returns the size that a value would have after an attempt to pack it alone.
+pub(in crate::keyspace) fn packed_alone_bytes(value: &[u8]) -> usize {
+    let frame_bytes_max = alone_bytes_max(value.len()).saturating_sub(HEAD_BYTES);
+    let frame = codec::compress(value, &[], frame_bytes_max);
+    frame.map_or(value.len(), |frame| HEAD_BYTES + frame.len())
+}
+
+/// Returns the largest size at which a value is worth packing alone.
+fn alone_bytes_max(value_bytes: usize) -> usize {
+    value_bytes - value_bytes / 4
 }

@@ -496,6 +496,7 @@ impl ApplyJob {
             }
             let record = make(newest);
             digest.version(key, &record);
+            keyspace.quota_counts.add(key, newest, &record);
             record
         });
         keyspace.size_bytes +=
@@ -562,7 +563,10 @@ impl ApplyJob {
         let at = self.next_revision();
         let record = Record::tombstone(at);
         self.digest.version(key.bytes(), &record);
-        let pushed = keyspace.keys.push(key.bytes(), |_| record);
+        let pushed = keyspace.keys.push(key.bytes(), |newest| {
+            keyspace.quota_counts.add(key.bytes(), newest, &record);
+            record
+        });
         keyspace.size_bytes += VERSION_OVERHEAD_BYTES;
         keyspace.tally.deletions += 1;
         keyspace.leases.moved(key, lease, LeaseId(0));
@@ -582,6 +586,7 @@ impl ApplyJob {
             reclaim,
             size_bytes,
             leases,
+            quota_counts,
             ..
         } = keyspace;
         let Deletion {
@@ -612,6 +617,7 @@ impl ApplyJob {
                 let record = Record::tombstone(at);
                 self.digest.version(key.bytes(), &record);
                 leases.moved(key, versions.newest().lease(), LeaseId(0));
+                quota_counts.add(key.bytes(), Some(versions.newest()), &record);
                 versions.push(record);
                 *size_bytes += VERSION_OVERHEAD_BYTES;
                 history.push(at, key.clone(), ChangeKind::Deleted);

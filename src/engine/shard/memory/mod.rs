@@ -10,10 +10,12 @@
 //! | `thresholds` | at which use of a budget each step begins |
 //! | `readers` | when cursors and snapshots must give memory back |
 //! | `followers` | whether a majority has room, and whether a full leader hands over |
+//! | `quotas` | which writes the quota of a prefix rejects |
 //! | `heap` | when the heap is defragmented |
 
 mod followers;
 pub(super) mod heap;
+mod quotas;
 mod readers;
 pub(super) mod thresholds;
 
@@ -38,6 +40,9 @@ const WARNING_INTERVAL: Duration = Duration::from_mins(10);
 
 /// Shortest time for which the alarm shows a rejected write, so that a probe sees it.
 const ALARM_TIME: Duration = Duration::from_secs(10);
+
+/// Part of the budget from which on values are sampled.
+const SAMPLING_DIVISOR: u64 = 16;
 
 /// Memory of the process, and the writes that were rejected for it.
 #[derive(Debug, Default)]
@@ -148,6 +153,10 @@ impl Shard {
             keyspace.allow_packing();
             keyspace.limit_plain(self.settings.plain_bytes_max);
             keyspace.note_memory(memory);
+            // A member that is nearly empty needs no estimate of its room.
+            if memory.used_bytes > memory.budget_bytes / SAMPLING_DIVISOR {
+                keyspace.sample_packing(memory.budget_bytes);
+            }
         }
     }
 

@@ -72,8 +72,13 @@ impl Shard {
             .majority_bytes()
             .min(self.capacity_bytes());
         let is_full = size >= self.settings.quota_bytes.unwrap_or(u64::MAX).min(capacity);
-        if is_full
-            && self.state.keyspace.end_compacted_cursors()
+        if is_full {
+            self.end_compacted_cursors(now);
+        }
+    }
+
+    pub(super) fn end_compacted_cursors(&mut self, now: Instant) {
+        if self.state.keyspace.end_compacted_cursors()
             && is_due(&mut self.memory.ended_at, now, REPORT_INTERVAL)
         {
             self.notices.push(Notice::CursorsEnded);

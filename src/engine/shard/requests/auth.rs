@@ -192,13 +192,13 @@ impl Shard {
         &self.requests.checks.merged[usize::from(!std::ptr::eq(table, self.auth()))]
     }
 
-    /// Logs a change of users or roles, if it is valid at the head.
+    /// Logs a change of users, roles or quotas, if it is valid at the head.
     pub(in crate::shard) fn change_auth(&mut self, recipient: Recipient, change: Change) {
         let done = Ok(Response::Auth(AuthResponse::Done));
-        let appended = match self.state.cluster.auth_at_head().check(&change) {
+        let appended = match check(self.state.cluster.auth_at_head(), &change) {
             Ok(true) => self.append_cluster_change(ClusterChange::Auth(change)),
             Ok(false) => return self.wait_at_head(recipient, done),
-            Err(error) => Err(error.into()),
+            Err(refusal) => Err(refusal),
         };
         match appended {
             Ok(index) => self.wait(recipient, index, self.state.keyspace.head_revision(), done),
@@ -210,6 +210,15 @@ impl Shard {
 /// Gives a stranger the error on which clients log in again.
 fn deny(_: Need<'_>) -> Verdict {
     Err(AuthError::UserEmpty)
+}
+
+/// Returns false if the change is valid, and changes nothing.
+fn check(table: &AuthTable, change: &Change) -> Result<bool, Refusal> {
+    Ok(match change {
+        Change::SetQuota(change) => table.quotas().check_set(change)?,
+        Change::RemoveQuota { prefix } => table.quotas().check_remove(prefix).map(|()| true)?,
+        _ => table.check(change)?,
+    })
 }
 
 pub(super) fn answer(table: &AuthTable, query: &AuthQuery) -> Result<AuthResponse, AuthError> {

@@ -40,7 +40,7 @@ impl Shard {
             }
             let refusal = match request.awaits {
                 Awaits::Evaluation if self.raft.leader().is_none() => Refusal::NoLeaderInTime,
-                Awaits::Evaluation | Awaits::Outcome => unknown,
+                Awaits::Evaluation | Awaits::Outcome => unknown.clone(),
                 Awaits::Read => Refusal::TimedOut,
                 Awaits::LeaderMove => MembershipRefusal::TransferTimedOut.into(),
             };

@@ -88,6 +88,7 @@ pub(crate) fn of_local(request: LocalRequest, check: Check<'_>) -> Verdict {
         | LocalRequest::Snapshot
         | LocalRequest::Checkpoint
         | LocalRequest::RequireRoot
+        | LocalRequest::Quotas
         | LocalRequest::Figures => Need::Root,
     })
 }

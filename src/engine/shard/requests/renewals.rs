@@ -423,7 +423,7 @@ impl Shard {
         header: Header,
         result: Result<Response, Refusal>,
     ) {
-        let is_transient = matches!(result, Err(refusal) if refusal.is_without_effect() || refusal == Refusal::TimedOut);
+        let is_transient = matches!(&result, Err(refusal) if refusal.is_without_effect() || *refusal == Refusal::TimedOut);
         if !is_transient
             && self.raft.leader() == Some(from)
             && let Some((_, renewal)) = self.requests.renewals.sent.remove(&number)

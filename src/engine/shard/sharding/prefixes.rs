@@ -5,6 +5,8 @@ use std::sync::Arc;
 use crate::base::etcd_ids::member_id;
 use crate::base::limits::{SHARD_PREFIX_BYTES_MAX, SHARDS_MAX};
 use crate::base::{ClusterId, ShardId};
+use crate::keyspace::auth::Change;
+use crate::keyspace::quota;
 use crate::keyspace::request::{KeyRange, RequestOp, TxnRequest};
 use crate::shard::event::{ReadRequest, Refusal, Request, WriteRequest};
 
@@ -114,6 +116,11 @@ impl Prefixes {
             }
             Request::Read(ReadRequest::Txn(txn)) | Request::Write(WriteRequest::Txn(txn)) => {
                 Ok(self.shard_of_txn(txn, None)?.unwrap_or(ShardId::ROOT))
+            }
+            // The root shard logs the limits, and a single shard counts the use.
+            Request::Write(WriteRequest::Auth(Change::SetQuota(change))) => {
+                let range = quota::range_of(&change.prefix);
+                self.shard_of_range(&range).map(|_| ShardId::ROOT)
             }
             _ => Ok(ShardId::ROOT),
         }

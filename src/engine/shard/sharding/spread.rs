@@ -51,7 +51,7 @@ fn sequel(client: &ClientRequest) -> Option<(Caller, Request)> {
             | WriteRequest::Lease(LeaseRequest::TimeToLive { keys: true, .. }),
         ) => (client.caller.clone(), client.request.clone()),
         // Probes ask each shard by themselves.
-        Request::Local(LocalRequest::Status | LocalRequest::Shards)
+        Request::Local(LocalRequest::Status | LocalRequest::Shards | LocalRequest::Quotas)
             if client.caller != Caller::Member =>
         {
             (Caller::Member, client.request.clone())
@@ -166,7 +166,8 @@ impl Sharding {
     pub(in crate::shard) fn root_answered(&mut self, answer: Answer) {
         let ticket = answer.ticket;
         // An error such as "lease not found" may answer the retry of a request that the prefix shards have not followed yet.
-        if let Ok(_) | Err(Refusal::Keyspace(_) | Refusal::Auth(_)) = answer.result
+        if let Ok(_) | Err(Refusal::Keyspace(_) | Refusal::Auth(_) | Refusal::Quota(_)) =
+            answer.result
             && let Some(spread) = self.spreads.requests.get_mut(&ticket)
         {
             spread.stage = Stage::Prefixes(answer);
@@ -257,6 +258,10 @@ fn merge(whole: &mut Response, part: Response) {
                 .saturating_add(more.db_size_quota_bytes);
             status.lacks_vote |= more.lacks_vote;
             unite(&mut status.alarms, more.alarms);
+        }
+        (Response::Quotas(quotas), Response::Quotas(more)) => {
+            quotas.extend(more);
+            quotas.sort_by(|one, other| one.quota.prefix.cmp(&other.quota.prefix));
         }
         (Response::Shards(shards), Response::Shards(more)) => {
             shards.extend(more);

@@ -328,6 +328,9 @@ impl Shard {
         if let Err(limit) = keyspace.check_lease_keys(&plan, self.settings.write_keys_max) {
             return self.wait_at_head(recipient, Err(Refusal::Keyspace(limit.into())));
         }
+        if let Err(refusal) = self.check_quotas(&plan, steps) {
+            return self.reject(recipient, refusal, steps);
+        }
         let saved_bytes = match self.may_write(Feature::Differences) {
             true => self.state.keyspace.make_differences(&mut plan, steps),
             false => 0,

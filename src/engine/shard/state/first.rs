@@ -64,7 +64,10 @@ impl FirstState {
     ) -> FirstCheckpoint {
         let mut keyspace = self.keyspace;
         let (downgrade, packed) = (self.downgrade_level, Feature::Differences.level());
-        let level = downgrade.unwrap_or(packed);
+        let (level, auth) = match self.auth.quotas().all() {
+            [] => (downgrade.unwrap_or(packed), self.auth.without_quotas()),
+            _ => (Feature::Quotas.level(), self.auth),
+        };
         let walk = StateWalk::new(&mut keyspace).with_packed(level >= packed);
         let origin = Origin {
             cluster,
@@ -75,7 +78,7 @@ impl FirstState {
         let changes = std::iter::once(ClusterChange::FeatureLevel(level))
             .chain(downgrade.map(|_| ClusterChange::Downgraded(true)))
             .chain(members.map(ClusterChange::MemberAdded))
-            .chain(self.auth.changes().into_iter().map(ClusterChange::Auth));
+            .chain(auth.changes().into_iter().map(ClusterChange::Auth));
         let mut state = State::default();
         for change in changes {
             state.cluster.apply(origin.mark.index, change);

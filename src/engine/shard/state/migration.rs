@@ -320,13 +320,14 @@ impl Shard {
     /// Returns the changes that replace all users and roles. There are none if the head has these or newer ones.
     ///
     /// Returns `None` if the head has other users or roles under the same revision, which proves another history.
+    /// The copy keeps its own quotas.
     fn copy_users(
         &self,
         migration: Migration,
         users: &[Change],
     ) -> Result<Option<Vec<ClusterChange>>, Refusal> {
         let mut copy = AuthTable::default();
-        for change in users {
+        for change in users.iter().filter(|change| !change.is_of_quotas()) {
             // Older versions of etcd accepted changes that are rejected today, so most errors do not count.
             match (change, copy.check(change)) {
                 (Change::Enable, Err(error)) | (_, Err(error @ AuthError::TooMany)) => {
@@ -335,7 +336,7 @@ impl Shard {
                 _ => copy.apply(change),
             }
         }
-        let present = self.state.cluster.auth_at_head();
+        let present = &self.state.cluster.auth_at_head().without_quotas();
         if !migration.is_copy() && present.is_enabled() && !copy.is_enabled() {
             return Err(MigrationRefusal::Unprotected.into());
         }

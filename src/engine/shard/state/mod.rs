@@ -36,7 +36,7 @@ pub(crate) struct State {
     pub(crate) cluster: ClusterState,
     /// Entries of the log that the keyspace does not hold yet.
     pub(crate) applier: Applier,
-    /// Whether compaction left versions that could be freed now, or the heap is being defragmented.
+    /// Whether a quota is being counted, compaction left versions that could be freed now, or the heap is being defragmented.
     pub(crate) reclaiming: bool,
     pub(crate) heap: Heap,
 }
@@ -69,12 +69,15 @@ impl State {
         self.applier.run(&mut self.keyspace, steps)
     }
 
-    /// Frees what compaction gave up, and then defragments the heap, for what is left of the slice.
+    /// Counts new quotas, frees what compaction gave up, and then defragments the heap, for what is left of the slice.
     pub(crate) fn reclaim(&mut self, steps: &mut Steps) {
+        let is_scanning = self.keyspace.scan_quotas(steps);
         let is_releasing = self.keyspace.release_unread(steps);
-        self.reclaiming =
-            is_releasing | self.keyspace.v2_mut().reclaim(steps) | self.keyspace.reclaim(steps)
-                || self.heap.relocate(&mut self.keyspace, steps);
+        self.reclaiming = is_releasing
+            | self.keyspace.v2_mut().reclaim(steps)
+            | self.keyspace.reclaim(steps)
+            | is_scanning
+            || self.heap.relocate(&mut self.keyspace, steps);
     }
 
     /// Packs for the rest of the slice.
@@ -125,7 +128,7 @@ impl State {
             self.keyspace.share_leases();
         }
         // A change that this member has missed may have ended tokens.
-        if self.cluster.auth().revision() == before.cluster.auth().revision() {
+        if self.cluster.auth().rights_revision() == before.cluster.auth().rights_revision() {
             self.cluster.tokens = std::mem::take(&mut before.cluster.tokens);
         }
         before.keyspace

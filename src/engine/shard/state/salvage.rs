@@ -236,7 +236,7 @@ impl Salvage {
         let drops_restriction = self.last_restriction >= Some(first);
         match self.take_auth() {
             SalvagedAuth::Usable(auth) => auth.is_enabled() && drops_restriction,
-            SalvagedAuth::Incomplete(auth) => drops_restriction || auth != AuthTable::default(),
+            SalvagedAuth::Incomplete(auth) => drops_restriction || auth.has_had_users(),
         }
     }
 
@@ -308,8 +308,8 @@ impl Salvage {
 
     fn take_auth(&mut self) -> SalvagedAuth {
         // A migration copies many changes of users in one entry.
-        let is_unused =
-            self.auth == Some(AuthTable::default()) && self.migration == Migration::default();
+        let is_unused = self.auth.as_ref().is_some_and(|auth| !auth.has_had_users())
+            && self.migration == Migration::default();
         let enabling = if is_unused { ENABLING_ENTRIES } else { 1 };
         let is_off = self.lost_since_off.is_some_and(|lost| lost < enabling);
         let auth = self.auth.take().unwrap_or_default();
@@ -391,7 +391,10 @@ impl Salvage {
             | Change::GrantRole { .. }
             | Change::AddRole { .. }
             | Change::Login { .. }
-            | Change::Revision(_) => {}
+            | Change::Revision(_)
+            | Change::SetQuota(_)
+            | Change::RemoveQuota { .. }
+            | Change::QuotaRevision(_) => {}
         }
         if let Some(auth) = &mut self.auth {
             auth.apply(change);
@@ -600,6 +603,8 @@ mod tests {
     /// Goal: authentication stays off only if no lost part can have turned it on, and stays on only with its user root.
     #[test]
     fn authentication_after_losses() {
+        use crate::keyspace::quota::QuotaChange;
+
         #[track_caller]
         fn check(steps: &str, expected: &str) {
             let mut salvage = Salvage::new(Index(0));
@@ -617,6 +622,10 @@ mod tests {
                         });
                     }
                     "first" => salvage.applied.0 = Index(1),
+                    "quota" => salvage.change_auth(&Change::SetQuota(Box::new(QuotaChange {
+                        prefix: root(),
+                        ..QuotaChange::default()
+                    }))),
                     "on" => salvage.change_auth(&Change::Enable),
                     "off" => salvage.change_auth(&Change::Disable),
                     "gap" => salvage.skip_to(salvage.index().next().next()),
@@ -632,7 +641,13 @@ mod tests {
             };
             assert_eq!(found, expected);
         }
-        for steps in ["root", "first gap gap", "root on gap off", "rows off"] {
+        for steps in [
+            "root",
+            "first gap gap",
+            "first quota gap gap",
+            "root on gap off",
+            "rows off",
+        ] {
             check(steps, "off");
         }
         for steps in ["root on gap", "root gap on", "root on end"] {

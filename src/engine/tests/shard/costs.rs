@@ -40,7 +40,7 @@ impl Cost {
         match self.result {
             Ok(_) => None,
             Err(Refusal::Keyspace(KeyspaceError::Limit(limit))) => Some(limit),
-            Err(other) => panic!("{other}"),
+            Err(ref other) => panic!("{other}"),
         }
     }
 }

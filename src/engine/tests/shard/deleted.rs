@@ -80,8 +80,8 @@ fn all_members() {
     assert_eq!(group.leader(), leader);
     for id in (1..=3).map(MemberId) {
         let refusal = group.call(id, put("k", "v")).expect_err("no write");
-        let expected = [Refusal::Corrupt, Refusal::FilesDeleted][usize::from(id == leader)];
-        assert_eq!(refusal, expected);
+        let expected = &[Refusal::Corrupt, Refusal::FilesDeleted][usize::from(id == leader)];
+        assert_eq!(refusal, *expected);
         group.call(id, get(false)).expect("a read");
     }
 }

@@ -215,7 +215,7 @@ fn only_what_had_no_effect_is_sent_again() {
         group.member(follower).messages.clear();
         // Whatever the order of the refusals.
         for &(request, _) in refused[1..].iter().chain(&refused[..1]) {
-            group.answer_forward(leader, follower, request, refusal);
+            group.answer_forward(leader, follower, request, refusal.clone());
         }
         let driver = group.member(follower);
         assert!(forwards(driver).is_empty(), "asked again at once");

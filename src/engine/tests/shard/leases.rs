@@ -99,7 +99,7 @@ fn time_of_a_lease() {
     let refused = group.call(follower, put_leased("d", 7));
     let not_found = Refusal::Keyspace(KeyspaceError::LeaseNotFound);
     assert!(
-        matches!(refused, Err(refusal) if refusal == not_found),
+        matches!(&refused, Err(refusal) if *refusal == not_found),
         "{refused:?}"
     );
     group.assert_same();

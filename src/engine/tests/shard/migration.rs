@@ -17,6 +17,7 @@ use kontiki_engine::shard::event::{
 use crate::shard::auth::signed;
 use crate::shard::driver::{Driver, everything, put};
 use crate::shard::group::{Group, pair};
+use crate::shard::quotas::set;
 
 const SECOND: Duration = Duration::from_secs(1);
 const SOURCE: u64 = 77;
@@ -187,6 +188,27 @@ fn leases_wait_for_the_promotion() {
     assert_eq!(group.contents(group.leader()), [pair("a", "")]);
     group.run(2 * SECOND);
     assert_eq!(group.contents(group.leader()), []);
+}
+
+/// Goal: a copy passes the quotas of the new cluster, which are no sign of another history and hold after the promotion.
+#[test]
+fn copy_keeps_its_quotas() {
+    let mut group = Group::start(3, 1 << 20);
+    group
+        .call(group.leader(), set("a", [1, 1, 1]).into())
+        .unwrap();
+    for _ in 0..2 {
+        let users = vec![set("b", [1, 1, 1]), Change::Revision(7)];
+        group.check_step(snapshot(SOURCE, 2, users), None);
+    }
+    group.check_step(copy(1, 2, 0), None);
+    group.check_step(MigrationStep::Hold { alarm_id: 1 }, None);
+    group.check_step(promote(1, 2), None);
+    let mut write = |key| group.call(group.leader(), put(key, ""));
+    assert!(matches!(
+        (write("a"), write("b")),
+        (Err(Refusal::Quota(_)), Ok(_))
+    ));
 }
 
 /// Goal: the source's users replace all others and guard the next steps. Those of an older snapshot change nothing.

@@ -640,7 +640,7 @@ fn floors() {
     let compacted = Refusal::Keyspace(KeyspaceError::Compacted);
     breaks(
         Promise::Linearizable,
-        hand.refuse(read, 7, compacted).map(drop),
+        hand.refuse(read, 7, compacted.clone()).map(drop),
     );
     let compact = hand.ask(Request::from(WriteRequest::Compact {
         revision: 5,

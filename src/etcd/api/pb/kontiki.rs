@@ -139,7 +139,7 @@ pub struct Shard {
     pub db_size: i64,
     #[prost(bool, tag = "6")]
     pub is_learner: bool,
-    /// Size that db_size can reach within the quota and the memory budget of this member.
+    /// Size that db_size can reach within the quota and the memory budget of this member, even if packing gains nothing more.
     #[prost(int64, tag = "7")]
     pub db_size_max: i64,
 }
@@ -223,6 +223,73 @@ pub struct Busy {
     pub bytes: u64,
     #[prost(uint64, tag = "5")]
     pub watch_events: u64,
+}
+/// A limit of -1 is none. An absent limit stays as it is.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetQuotaRequest {
+    /// 1 to 512 bytes.
+    #[prost(string, tag = "1")]
+    pub prefix: ::prost::alloc::string::String,
+    #[prost(int64, optional, tag = "2")]
+    pub bytes: ::core::option::Option<i64>,
+    #[prost(int64, optional, tag = "3")]
+    pub keys: ::core::option::Option<i64>,
+    #[prost(int64, optional, tag = "4")]
+    pub writes_per_second: ::core::option::Option<i64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetQuotaResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveQuotaRequest {
+    #[prost(string, tag = "1")]
+    pub prefix: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveQuotaResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QuotasRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QuotasResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
+    /// In the order of the prefixes.
+    #[prost(message, repeated, tag = "2")]
+    pub quotas: ::prost::alloc::vec::Vec<Quota>,
+}
+/// A limit of -1 is none.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Quota {
+    #[prost(string, tag = "1")]
+    pub prefix: ::prost::alloc::string::String,
+    /// Name of the quota in the metrics.
+    #[prost(uint32, tag = "2")]
+    pub number: u32,
+    #[prost(int64, tag = "3")]
+    pub bytes_limit: i64,
+    #[prost(int64, tag = "4")]
+    pub keys_limit: i64,
+    #[prost(int64, tag = "5")]
+    pub writes_per_second_limit: i64,
+    /// Unset while this member counts the prefix. The next three fields are then zero.
+    #[prost(bool, tag = "6")]
+    pub is_counted: bool,
+    /// Plain size, with the history.
+    #[prost(uint64, tag = "7")]
+    pub bytes: u64,
+    /// Part of bytes that a compaction of the whole history would free.
+    #[prost(uint64, tag = "8")]
+    pub freeable_bytes: u64,
+    #[prost(uint64, tag = "9")]
+    pub keys: u64,
+    /// Puts in about the last second.
+    #[prost(uint64, tag = "10")]
+    pub writes_per_second: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MigrationRequest {}

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use kontiki_engine::base::{Index, Term};
 use kontiki_engine::frame::access;
 use kontiki_engine::keyspace::auth::{AuthError, Principal, Proof};
+use kontiki_engine::keyspace::quota::QuotaError;
 use kontiki_engine::keyspace::request::KeyspaceError;
 use kontiki_engine::keyspace::write::copy::CopyError;
 use kontiki_engine::keyspace::write::txn::WriteLimit;
@@ -14,6 +15,7 @@ use kontiki_engine::shard::event::{
     WriteRequest,
 };
 use kontiki_etcd::api::forward::{decode_response, decode_write, encode_response, encode_write};
+use rkyv::rancor::Failure;
 use rkyv::{Archive, Serialize};
 
 use super::WireError;
@@ -83,8 +85,13 @@ pub(super) struct Forwarded {
 
 #[derive(Archive, Serialize)]
 enum Outcome {
-    Response { path: Bytes, message: Bytes },
+    Response {
+        path: Bytes,
+        message: Bytes,
+    },
     Refused(u8),
+    /// Only from feature level 14 on.
+    Quota(Box<QuotaError>),
 }
 
 /// Numbers of refusals. A number is never used again for another one.
@@ -251,6 +258,7 @@ impl Forwarded {
                     message,
                 },
                 Ok(None) => Outcome::Refused(TIMED_OUT),
+                Err(Refusal::Quota(error)) => Outcome::Quota(error.clone()),
                 Err(refusal) => Outcome::Refused(number(refusal)),
             },
         }
@@ -269,6 +277,10 @@ impl Forwarded {
                 response.map_err(|_| Refusal::TimedOut)
             }
             ArchivedOutcome::Refused(number) => Err(refusal(*number)),
+            ArchivedOutcome::Quota(error) => {
+                let error = rkyv::deserialize::<QuotaError, Failure>(error.get());
+                Err(error.map_or(Refusal::TimedOut, Refusal::from))
+            }
         };
         Ok(PeerMessage::Forwarded {
             request: forwarded.request.to_native(),
@@ -289,5 +301,5 @@ fn number(refusal: &Refusal) -> u8 {
 
 fn refusal(number: u8) -> Refusal {
     let found = REFUSALS.iter().find(|(known, _)| *known == number);
-    found.map_or(Refusal::TimedOut, |(_, refusal)| *refusal)
+    found.map_or(Refusal::TimedOut, |(_, refusal)| refusal.clone())
 }

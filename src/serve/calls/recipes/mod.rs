@@ -319,7 +319,7 @@ impl Run {
     async fn insist(&self, request: Request) -> Result<(Header, Response), Status> {
         loop {
             match self.shard.ask(request.clone()).await {
-                Err(refusal) if is_outage(refusal) => self.edge.clock.sleep(RECIPE_PAUSE).await,
+                Err(refusal) if is_outage(&refusal) => self.edge.clock.sleep(RECIPE_PAUSE).await,
                 answer => return answer.map_err(error),
             }
         }
@@ -460,7 +460,7 @@ fn without_code(status: Status) -> Status {
 }
 
 /// Returns whether the same request may succeed later.
-fn is_outage(refusal: Refusal) -> bool {
+fn is_outage(refusal: &Refusal) -> bool {
     matches!(
         refusal,
         Refusal::NoLeader

@@ -410,7 +410,7 @@ impl Watches {
             });
             Ok((shard.map_err(WatchRefusal::Shards)?, wanted))
         });
-        let refusal = placed.as_ref().err().copied();
+        let refusal = placed.as_ref().err().cloned();
         let (shard, wanted) = placed.unwrap_or_default();
         let id = match refusal {
             Some(_) => -1,
@@ -607,12 +607,14 @@ impl Watches {
         let begun = watch.cursor.begin(header.revision, changes.floor);
         watch.users = watch.wanted.with_users.then(|| SentUsers::new(changes));
         let (stream, watch_id, is_cancelled) = (watch.stream, watch.id, watch.is_cancelled);
-        let refusal = hub.refusals.get(&number).copied();
+        let refusal = hub.refusals.get(&number).cloned();
         let response = pb::WatchResponse {
             watch_id,
             created: true,
             canceled: refusal.is_some(),
-            cancel_reason: refusal.map_or_else(String::new, |refusal| refusal.to_string()),
+            cancel_reason: refusal
+                .as_ref()
+                .map_or_else(String::new, ToString::to_string),
             ..pb::WatchResponse::default()
         };
         hub.respond(edge, header, stream, response);

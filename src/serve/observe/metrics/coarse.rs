@@ -19,6 +19,8 @@ const STEP_BYTES_MIN: u64 = 768 * KIB;
 /// Range of the random part of a step, and of an offset.
 const RANDOM_BYTES_MAX: u64 = 512 * KIB;
 const _: () = assert!(RANDOM_BYTES_MAX < STEP_BYTES_MIN, "a counter never falls");
+/// Precision of the share that a sample of values packs to. It is rounded by up to an eighth.
+const SHARE_STEPS_PER_HALVING: f64 = 3.0;
 /// Series of former peers stay until there are this many.
 const SERIES_MAX: usize = 4_096;
 
@@ -61,9 +63,11 @@ impl Coarse {
             if published.is_exact {
                 return;
             }
+            let steps = (figures.sampled_share.log2() * SHARE_STEPS_PER_HALVING).round();
+            figures.sampled_share = (steps / SHARE_STEPS_PER_HALVING).exp2();
             for (name, bytes) in [
                 ("stored", &mut figures.stored_bytes),
-                ("freeable", &mut figures.freeable_bytes),
+                ("untried", &mut figures.untried_bytes),
                 ("used", &mut figures.memory_used_bytes),
                 ("holes", &mut figures.heap_hole_bytes),
             ] {

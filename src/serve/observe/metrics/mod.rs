@@ -4,6 +4,7 @@
 
 mod calls;
 mod coarse;
+mod limits;
 mod process;
 mod rare;
 
@@ -194,6 +195,7 @@ impl Metrics {
                 vec![row],
             );
             sheet.add_members(own, label.as_slice(), figures);
+            sheet.add_limits(label.as_slice(), figures);
         }
         for (core, (clients, turns)) in self.cores().enumerate() {
             sheet.add_all(&[("core", &core.to_string())], core_rows(clients, turns));
@@ -257,7 +259,7 @@ fn shard_rows(own: MemberId, figures: &Figures) -> Vec<Row> {
         (GAUGE, "etcd_server_proposals_pending", "Writes that wait for their commit.", figures.pending_writes),
         (COUNTER, "etcd_server_proposals_failed_total", "Writes that timed out.", counts.late_writes),
         (COUNTER, "etcd_server_read_indexes_failed_total", "Reads that timed out.", counts.late_reads),
-        (GAUGE, "etcd_server_quota_backend_bytes", "Size that the keyspace can reach within the quota and the memory budget.", figures.size_bytes_max()),
+        (GAUGE, "etcd_server_quota_backend_bytes", "Size that the keyspace is expected to reach within the quota and the memory budget.", figures.size_bytes_max()),
         (GAUGE, "kontiki_quota_bytes", "Quota of the keyspace, as configured.", status.db_size_quota_bytes.unsigned_abs()),
         (GAUGE, "etcd_mvcc_db_total_size_in_bytes", "Size of the keyspace.", status.db_size_bytes.unsigned_abs()),
         (GAUGE, "etcd_mvcc_db_total_size_in_use_in_bytes", "Size of the keyspace.", status.db_size_in_use_bytes.unsigned_abs()),

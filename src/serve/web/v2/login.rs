@@ -60,7 +60,7 @@ impl Call {
         if revision == Err(AuthError::LoginFailed.into()) {
             self.edge.notes.failed_login(&user);
         }
-        let error = revision.err().map(Status::from);
+        let error = revision.clone().err().map(Status::from);
         self.edge
             .observer
             .note_login(&self.shard.source, &user, error.as_ref());

@@ -103,6 +103,25 @@ fn streams_carry_the_users() {
     assert_eq!(files(&archive(&source), ".manifest").len(), 1);
 }
 
+/// Goal: the newest point has the last quotas without a snapshot, also after the removal of the last one.
+#[test]
+fn streams_carry_the_quotas() {
+    let source = single("quotas", &[]);
+    source.set_quota("early --keys=1");
+    Follower::start(&source, &[])
+        .expect("saved a snapshot")
+        .stop();
+    let _follower = Follower::of(&source, &[&without(&source, [CHECK, SNAPSHOT])]);
+    let list = || restored(&source, "").quota(0, "list").expect("a list");
+    source.set_quota("late --keys=1");
+    eventually(|| list().contains("late"));
+    for words in ["remove early", "remove late"] {
+        source.quota(0, words).expect(words);
+    }
+    eventually(|| list() == "No prefix has a quota\n");
+    assert_eq!(files(&archive(&source), ".manifest").len(), 1);
+}
+
 /// Goal: a source sends no users, and no snapshot follows `auth enable`. The newest point needs a login all the same.
 #[test]
 fn a_check_reveals_auth_enable() {

@@ -133,10 +133,14 @@ impl Space {
             let mut series = page.series(name);
             Some(series.find(|it| label(it.0, "shard") == shard)?.1)
         };
+        let size_bytes = value("etcd_mvcc_db_total_size_in_bytes")?;
+        // Kontiki's limit expects further values to pack, and those of a load may be random.
+        let memory = value("kontiki_memory_budget_bytes").zip(value("kontiki_memory_used_bytes"));
+        let free_bytes = memory.map_or(f64::INFINITY, |(budget, used)| (budget - used).max(0.0));
         Some(Space {
             program: metrics::program(page)?.0,
-            quota_bytes: value("etcd_server_quota_backend_bytes")?,
-            size_bytes: value("etcd_mvcc_db_total_size_in_bytes")?,
+            quota_bytes: value("etcd_server_quota_backend_bytes")?.min(size_bytes + free_bytes),
+            size_bytes,
             key_count: value("etcd_debugging_mvcc_keys_total"),
         })
     }

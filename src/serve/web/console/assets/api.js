@@ -13,6 +13,7 @@
  * @property {number} quota_bytes
  * @property {number} memory_bytes
  * @property {number} memory_budget_bytes
+ * @property {{name: string, used_share: number}} nearest_limit
  * @property {number} leases
  * @property {number} watches
  * @property {number} connections
@@ -148,7 +149,7 @@ function post(path, message, headers = authorization()) {
 
 /**
  * Makes a call through the JSON gateway.
- * @param {"kv/range" | "kontiki/usage" | "auth/user/get" | "auth/role/get"} path @param {object} message
+ * @param {"kv/range" | "kontiki/usage" | "kontiki/quotas" | "auth/user/get" | "auth/role/get"} path @param {object} message
  */
 export async function call(path, message) {
   return (await post(path, message)).json();

@@ -47,6 +47,7 @@ const ofRoot = (state) => (state.shard_prefixes.length > 0 ? " of shard 0" : "")
 
 /** @param {State} state */
 function tiles(state) {
+  const share = state.nearest_limit.used_share;
   const hasShards = state.shard_prefixes.length > 0;
   /** @param {string} title @param {string} value @param {string} note @param {Node} [extra] */
   const tile = (title, value, note, extra) =>
@@ -78,6 +79,7 @@ function tiles(state) {
     gauge("Memory", state.memory_bytes, state.memory_budget_bytes, "budget"),
     tile("Connections", count(state.connections), `${count(state.watches)} watches`),
     tile("Leases", count(state.leases), "in the cluster"),
+    tile("Nearest limit", percent(share), `of ${state.nearest_limit.name}`, bar(share)),
   ];
 }
 

@@ -1,4 +1,4 @@
-// Usage: the size of each prefix, and the busiest prefixes, keys and clients.
+// Usage: the size of each prefix, the quotas, and the busiest prefixes, keys and clients.
 
 /** @import { View } from "./api.js" */
 import { call } from "./api.js";
@@ -12,6 +12,9 @@ const BUSY_INTERVAL_MS = 2_000;
 /**
  * @typedef {Partial<Record<"prefix" | "keys" | "bytes" | "history_versions" | "history_bytes" | "stored_bytes", string>>} Size
  * @typedef {Partial<Record<"name" | "writes" | "reads" | "bytes" | "watch_events", string>>} Busy
+ * @typedef {"bytes" | "keys" | "writes_per_second"} Limited
+ * @typedef {Partial<Record<Limited | `${Limited}_limit` | "prefix" | "number" | "freeable_bytes", string>>
+ *   & {is_counted?: boolean}} Quota
  * @typedef {object} Usage
  * @property {Size} [total]
  * @property {Size[]} [prefixes]
@@ -30,20 +33,20 @@ export function usageView(parameters) {
   const request = { prefix: btoa(parseKey(prefix)), limit: PREFIXES_MAX };
   const refuse = (/** @type {unknown} */ error) => failure(error, "Usage needs a user with the role root.");
 
-  /** The scan of all keys runs once. Only the busiest lists are live, also after an error. */
+  /** The scan of all keys runs once. Only the quotas and the busiest lists are live, also after an error. */
   function followBusy() {
     setTimeout(async () => {
       if (!element.isConnected) return;
       const parts = await call("kontiki/usage", { ...request, skip_scan: true }).then(busy, (error) => [refuse(error)]);
-      show(busyPart, ...parts);
+      show(busyPart, await quotas(), ...parts);
       followBusy();
     }, BUSY_INTERVAL_MS);
   }
 
   call("kontiki/usage", request).then(
-    (usage) => {
+    async (usage) => {
       show(sizePart, sizes(usage, prefix));
-      show(busyPart, ...busy(usage));
+      show(busyPart, await quotas(), ...busy(usage));
       followBusy();
     },
     (error) => show(sizePart, refuse(error)),
@@ -86,6 +89,31 @@ function sizes({ total = {}, prefixes = [], truncated }, parent) {
   );
   const legend = "Stored is the size of the keys and their old versions in this member's memory, after compression.";
   return card("Size by prefix", note, content, rows.length > 0 && html("p", "note", legend));
+}
+
+/** Returns the card of the quotas. Without any, or after an error, the page has none. */
+async function quotas() {
+  /** @type {{quotas?: Quota[]}} */
+  const { quotas = [] } = await call("kontiki/quotas", {}).catch(() => ({}));
+  const rows = quotas.map((quota) => {
+    /** @param {Limited} name @param {(value?: string) => string} text */
+    const cell = (name, text) => {
+      const used = quota.is_counted || name === "writes_per_second" ? text(quota[name]) : "counting";
+      const limit = quota[`${name}_limit`];
+      return limit === "-1" ? used : `${used} of ${text(limit)}`;
+    };
+    const prefix = keyText(String.fromCharCode(...new TextEncoder().encode(quota.prefix)));
+    return [
+      link("usage", { prefix }, prefix),
+      count(quota.number),
+      cell("bytes", size),
+      size(quota.freeable_bytes),
+      cell("keys", count),
+      cell("writes_per_second", count),
+    ];
+  });
+  const titles = ["Prefix", "#Number", "#Size", "#Compaction frees", "#Keys", "#Writes per second"];
+  return rows.length > 0 && card("Quotas", "Set with kontiki quota", table(titles, rows));
 }
 
 /** @param {Usage} usage */

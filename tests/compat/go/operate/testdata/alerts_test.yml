@@ -170,6 +170,36 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, shard: 1}
             exp_annotations: {summary: "a nears its quota in shard 1. Compact, or raise --quota-backend-bytes."}
+  - name: the quota of a prefix
+    interval: 1m
+    input_series:
+      - {series: 'kontiki_prefix_quota_used_ratio{instance="a", limit="keys", quota="3"}', values: 0.9x10}
+      - {series: 'kontiki_prefix_quota_used_ratio{instance="a", limit="bytes", quota="3"}', values: 0.89x10}
+    alert_rule_test:
+      - {alertname: KontikiPrefixQuotaNearlyUsed, eval_time: 9m}
+      - alertname: KontikiPrefixQuotaNearlyUsed
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, limit: keys, quota: 3}
+            exp_annotations: {summary: "Quota 3 nears its limit of keys at a. kontiki quota list names its prefix."}
+  - name: full within a day
+    interval: 5m
+    input_series:
+      - {series: 'etcd_mvcc_db_total_size_in_bytes{instance="a"}', values: 0+3x168}
+      # Too slow.
+      - {series: 'etcd_mvcc_db_total_size_in_bytes{instance="b"}', values: 0+2x168}
+      # As fast as a, but compacted every seven hours.
+      - {series: 'etcd_mvcc_db_total_size_in_bytes{instance="c"}', values: 0+3x84 0+3x83}
+      - {series: 'etcd_server_quota_backend_bytes{instance="a"}', values: 1000x168}
+      - {series: 'etcd_server_quota_backend_bytes{instance="b"}', values: 1000x168}
+      - {series: 'etcd_server_quota_backend_bytes{instance="c"}', values: 1000x168}
+    alert_rule_test:
+      - {alertname: KontikiFullSoon, eval_time: 6h30m}
+      - alertname: KontikiFullSoon
+        eval_time: 14h
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations: {summary: "a will be full within a day. kontiki ctl usage shows what grows."}
   - name: memory
     interval: 1m
     input_series:
