@@ -110,10 +110,9 @@ fn quotas_are_restored() {
         ),
     ] {
         source.run(&format!("{words} {new}")).expect(&words);
-        let report = source
-            .run(&format!("inspect --data-dir={name}"))
-            .expect("a report");
-        assert_has(&report, &["level 14"]);
+        // The format of level 14, which 0.5.0 refuses.
+        let identity = std::fs::read_to_string(home.join(name).join("identity"));
+        assert_has(&identity.expect("an identity"), &["\"format\":8,"]);
         source.options[0].data_dir = home.join(name);
         source.options[0]
             .extra
