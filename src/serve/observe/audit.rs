@@ -454,9 +454,9 @@ impl Fields<'_> {
             Change::SetQuota(change) => {
                 self.text("prefix", &change.prefix);
                 for (name, limit) in [
-                    ("bytes", change.bytes),
-                    ("keys", change.keys),
-                    ("writes_per_second", change.writes_per_second),
+                    ("bytes_limit", change.bytes),
+                    ("keys_limit", change.keys),
+                    ("writes_per_second_limit", change.writes_per_second),
                 ] {
                     if let Some(limit) = limit {
                         self.number(name, limit.cast_signed());
