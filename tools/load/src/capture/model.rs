@@ -358,6 +358,9 @@ fn text(
         let is_resting = group.writes.sizes.count == 0.0;
         let from_samples =
             |rate: f64, calls_per_sample: f64| match totals.samples(rate) / calls_per_sample {
+                _ if totals.watched_readings < totals.readings / 2.0 => {
+                    "guessed from samples that are mostly older than the capture"
+                }
                 SAMPLES_MIN.. => "from samples",
                 _ => "guessed from few samples",
             };
