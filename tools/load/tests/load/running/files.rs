@@ -171,7 +171,10 @@ fn printed_workloads() {
 /// Goal: a search names the multiple that holds, or the operation that is too slow.
 #[test]
 fn multiples() {
-    let cluster = with_file(Cluster::start(1));
+    let cluster = Cluster::start(1);
+    // Rates that a generator makes on a busy machine too.
+    let file = "prefixes: [{prefix: /a/, keys: 9, put: 40/s}, {prefix: /b/, keys: 9, get: 40/s}]";
+    std::fs::write(cluster.members.home().join("w.yaml"), file).expect("written");
     let search = "benchmark --workload w.yaml --yes --duration 1s";
     let text = exits(1, &mut cluster.load(&format!("{search} --p99-max 1us")));
     contains(&text, "The cluster does not hold this workload: ");
