@@ -204,7 +204,9 @@ func TestOperationsSwitchToACompany(t *testing.T) {
 	s.apply()
 	s.put(h, "kept")
 
-	s.more += "server-ca: corp-ca.crt\nclient-certificates: optional\nroot-password-file: root-password\n"
+	s.more = services + "server-ca: test.pki/ca.crt\n"
+	s.fails("could admit clients or peers")
+	s.more = services + "server-ca: corp-ca.crt\nclient-certificates: optional\nroot-password-file: root-password\n"
 	h.moreKeys = issued
 	c.certify(h, "")
 	s.fails("lacks 127.0.0.1")

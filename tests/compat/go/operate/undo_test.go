@@ -279,14 +279,16 @@ func TestUndoRangeDeletion(t *testing.T) {
 	})
 }
 
-// TestUndoGuards: keys that change between the reads and the writes of one undo stay. Steps are halved until they fit.
+// TestUndoGuards: keys that change between the reads and the writes of one undo stay. Steps are halved until they fit. A
+// value that never fits keeps its file, and a repeat notices the deletions since the first attempt.
 func TestUndoGuards(t *testing.T) {
 	onBothServers(t, []string{"--max-txn-ops=40", "--max-request-bytes=50000"}, func(t *testing.T, u *undoer) {
 		long := strings.Repeat("k", 1000)
 		u.fill(300, long, "old")
 		u.put("/p/large", strings.Repeat("v", 49_965))
 		want := u.state("/", 0)
-		cmd := u.shell(fmt.Sprint("kontiki undo --apply --revision ", u.remove("/p/")))
+		line := fmt.Sprint("kontiki undo --apply --revision ", u.remove("/p/"))
+		cmd := u.shell(line)
 		pipe := member.Must(cmd.StdoutPipe())
 		member.Must(0, cmd.Start())
 		// The plan does not fit into the pipe, so the first write waits for this reader.
@@ -299,6 +301,14 @@ func TestUndoGuards(t *testing.T) {
 		if cmd.Wait() == nil || !slices.Equal(staying(out), []string{"/p/002" + long, "/p/large"}) || !strings.Contains(out, "3 steps") {
 			t.Fatal(strings.ReplaceAll(out, long, ""))
 		}
+		u.expect("/", want)
+		if len(u.savedFiles()) != 1 {
+			t.Fatal("the file with the large value is gone")
+		}
+		// The key is missing at both attempts, and the command has no --seen.
+		u.put("/p/large", "new")
+		u.remove("/p/large")
+		u.run(1, line, "continuing", "stay    /p/large  (it has changed since the plan)")
 		u.expect("/", want)
 	})
 }
