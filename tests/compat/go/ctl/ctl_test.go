@@ -58,8 +58,8 @@ type server struct {
 	added string
 	// granted is the lease that was granted last.
 	granted string
-	// names of all ids that were printed.
-	names map[uint64]string
+	// ids are all that were printed, each with the numbers that its digits may mean.
+	ids [][]uint64
 	// words come before all flags, for a program that has more than etcdctl's commands.
 	words []string
 }

@@ -17,7 +17,7 @@ const grantedLease = "LEASE"
 // leaseGranted is the output of etcdctl lease grant.
 var leaseGranted = regexp.MustCompile(`lease ([0-9a-f]{16}) granted`)
 
-// id is an id of a lease or a member, in hexadecimal or, with more digits, in decimal.
+// id is an id of a lease or a member, in hexadecimal or in decimal.
 var id = regexp.MustCompile(`\b([0-9]{17,20}|[0-9a-f]{12,16})\b`)
 
 // secondsLeft is the time of a lease of an hour that was granted less than ten minutes ago.
@@ -29,23 +29,36 @@ func (m *server) named(text string) string {
 		m.granted = granted[1]
 	}
 	text = id.ReplaceAllStringFunc(text, func(digits string) string {
-		base := 16
-		if len(digits) > 16 {
-			base = 10
+		// One random id in a thousand has at most 16 decimal digits, so the length does not tell the base.
+		var readings []uint64
+		for _, base := range []int{10, 16} {
+			if value, err := strconv.ParseUint(digits, base, 64); err == nil {
+				readings = append(readings, value)
+			}
 		}
-		value, err := strconv.ParseUint(digits, base, 64)
-		if err != nil {
+		if readings == nil {
 			return digits
 		}
-		if m.names == nil {
-			m.names = map[uint64]string{}
+		known := slices.IndexFunc(m.ids, func(earlier []uint64) bool {
+			return slices.ContainsFunc(readings, func(value uint64) bool { return slices.Contains(earlier, value) })
+		})
+		if known < 0 {
+			known, m.ids = len(m.ids), append(m.ids, readings)
 		}
-		if m.names[value] == "" {
-			m.names[value] = fmt.Sprintf("ID%d", len(m.names))
-		}
-		return m.names[value]
+		return fmt.Sprintf("ID%d", known)
 	})
 	return secondsLeft.ReplaceAllString(text, "3600")
+}
+
+// TestNamesOfIds: an id has one name in both bases, also if its digits fit either.
+func TestNamesOfIds(t *testing.T) {
+	var m server
+	for number, value := range []uint64{0x694d_a1b2_c3d4_e5f6, 9_123_456_789_012_345, 0x1234_5678_9012_3456} {
+		want := fmt.Sprintf("ID%d ID%[1]d", number)
+		if got := m.named(fmt.Sprintf("%d %016[1]x", value)); got != want {
+			t.Errorf("%d is named %q, expected %q", value, got, want)
+		}
+	}
 }
 
 // mirrors starts make-mirror, which runs until the end of the test.
