@@ -95,6 +95,11 @@ def large_state(pattern: str) -> list[float]:
     return [float(ours), float(theirs)]
 
 
+def ordering(label: str) -> Figure:
+    columns = (f"{side}_us_per_write" for side in SIDES)
+    return Figure(label, [median("ordering/output.txt", column, values="documents", clients="all") for column in columns], "us")
+
+
 def document_state(figure: str) -> float:
     return median("documents-state/output.txt", "value", figure=figure)
 
@@ -111,10 +116,11 @@ def read_rows() -> dict[str, list[Figure]]:
             saturated("CPU per put", "server_us_per_operation", "us"),
             saturated("memory", "server_rss_bytes", "MiB", 2**20),
         ],
-        "Kubernetes' writes: small edits of generated documents, most of 9 to 15 kB": [
+        "Kubernetes' writes: small edits of documents": [
             paired("writes/s", "documents/output.txt", "writes_per_second"),
             paired("CPU per write", "documents/output.txt", "cpu_us_per_write", "us"),
             paired("disk bytes per write", "documents/output.txt", "written_bytes_per_write", "kB", 1000),
+            ordering("serial CPU per write"),
         ],
         "failover: time to the next put": [
             Figure("leader killed", failover_ms("exit", "kill"), "ms"),
@@ -128,8 +134,9 @@ def read_rows() -> dict[str, list[Figure]]:
             Figure("restart after a checkpoint", large_state(r": start +([\d.]+) s"), "s"),
             Figure("memory", large_state(r"keys of 256 B: (\d+) MiB"), "MiB"),
         ],
-        f"{document_state('plain_bytes') / 1e9:.0f} GB of generated documents that compress 2.7-fold, half of them history, one member": [
-            Figure("peak memory, with a budget of 8 GiB", [document_state("peak_resident_bytes") / 2**30], "GiB"),
+        f"{document_state('plain_bytes') / 1e9:.0f} GB of documents, half of them history, one member": [
+            Figure("peak memory", [document_state("peak_resident_bytes") / 2**30], "GiB"),
+            Figure("restart", [document_state("restart_seconds")], "s"),
         ],
     }
 
