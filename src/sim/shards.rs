@@ -1,7 +1,7 @@
 //! All shards of a run, on one line of time, and the promises between them.
 //!
 //! Each shard has its own clients, checkers and faults. So the replicas of a member fail apart from each other, which is harder
-//! than in a real process. From the calm on, all shards have the same faults.
+//! than in a real process. In the later phases of a run, all shards have the same faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

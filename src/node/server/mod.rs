@@ -111,8 +111,8 @@ pub enum ServerError {
     #[error("discovery failed: {0}")]
     Discovery(#[from] Box<DiscoveryError>),
     #[error(
-        "{}: the directory has a log but no identity file; restore only that file from a copy (it never \
-         changes), or use another --data-dir",
+        "{}: the directory has a log but no identity file; restore only that file from a copy of this \
+         directory, or use another --data-dir",
         directory.display()
     )]
     IdentityLost { directory: PathBuf },

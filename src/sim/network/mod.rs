@@ -99,7 +99,7 @@ pub enum Fate {
 }
 
 impl Network {
-    /// Returns links between `members` members, in fair weather.
+    /// Returns links between `members` members, without faults.
     #[must_use]
     pub fn new(members: usize) -> Network {
         Network {

@@ -1,7 +1,7 @@
 //! Members that begin with the previous release or with little memory, and their upgrade amid the faults.
 //!
-//! The operator replaces one setup after the other, by a graceful stop, and sometimes rolls one back. From the calm on, all
-//! members have the newest build and no limit.
+//! The operator replaces one setup after the other, by a graceful stop, and sometimes rolls one back. After the phase of
+//! faults, all members have the newest build and no limit.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Patience of calls and streams that require a leader.
+//! How long calls and streams that require a leader may go on without one.
 //!
 //! A short timeout in force starts elections, and must not cost a client anything. So the limits follow the configured
 //! timeout, and are the longest that etcd allows: it misses a silent leader after one or two timeouts, and ends streams
