@@ -130,11 +130,6 @@ pub(crate) fn commit(flags: &Flags, policy: TimeoutPolicy, force: bool) -> Outco
     let mut client = flags.client()?;
     match client.call(&timeouts::request(policy, force)) {
         Err(failure) if failure.is(Refusal::TimeoutTooShort) => return Err(too_short(&mut client)),
-        Err(failure) if failure.is(Refusal::OldBuild) => {
-            return Err(Failure::error(
-                "the cluster's feature level is too low for this command: upgrade and start all members, and cancel a downgrade",
-            ));
-        }
         response => response?,
     };
     if let Ok(status) = client.call(&TimeoutsRequest {})

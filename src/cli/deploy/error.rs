@@ -16,7 +16,6 @@ use kontiki_node::server::{RestoreError, SettingFileError};
 use super::authority::Flaw;
 use super::inventory::Fault;
 use super::survivors::Doubt;
-use super::upgrade::FEATURE_LEVEL_MIN;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
@@ -181,13 +180,9 @@ pub(crate) enum Error {
     )]
     Writes(String, String),
     #[error(
-        "{0} runs version {1}, and this command needs 0.4.0 or newer. First upgrade to 0.4.0, with the kontiki deploy of that version. Or save a snapshot, run `systemctl stop kontiki` on all hosts, and deploy again"
+        "{0} runs version {1}, and this command needs 0.5.0 or newer. First upgrade to 0.5.0, with the kontiki deploy of that version. Or save a snapshot, run `systemctl stop kontiki` on all hosts, and deploy again"
     )]
     OldMember(String, String),
-    #[error(
-        "an upgrade needs feature level {FEATURE_LEVEL_MIN}, but kontiki_feature_level on {0} is {1}. Start all members with their present package, run `etcdctl downgrade cancel`, and deploy again"
-    )]
-    LowLevel(String, String),
     #[error("{1}\n{0} runs with its previous files, and no further host was changed")]
     RolledBack(String, Box<Error>),
     #[error("{0}\nThe rollback failed too: {1}")]

@@ -207,8 +207,8 @@ log_flag() {
 
 # check_version VERSION, as the program prints it.
 check_version() {
-    case "$1" in "kontiki 0."[0-3].*)
-        fail "this package is older than 0.4.0; name a newer package in the inventory, or use the kontiki deploy of its own version" ;;
+    case "$1" in "kontiki 0."[0-4].*)
+        fail "this package is older than 0.5.0; name a newer package in the inventory, or use the kontiki deploy of its own version" ;;
     esac
 }
 

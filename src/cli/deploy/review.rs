@@ -15,7 +15,7 @@ use crate::terminal::output::say;
 
 /// Reviews a run that keeps the cluster's data.
 pub(super) fn change(deployment: &Deployment, states: &[State]) -> Result<(), Error> {
-    upgrade::check(states, &deployment.package_digest)?;
+    upgrade::check(states)?;
     check_server_ca(deployment)?;
     check_settings(deployment.inventory, states)?;
     check_files(deployment, states)?;

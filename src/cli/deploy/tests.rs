@@ -5,7 +5,7 @@ use std::path::Path;
 use clap::Parser as _;
 use kontiki_client::ClientError;
 use kontiki_client::metrics::Metrics;
-use kontiki_etcd::api::pb::etcdserverpb::{DowngradeInfo, Member, StatusResponse};
+use kontiki_etcd::api::pb::etcdserverpb::Member;
 use kontiki_etcd::api::pb::kontiki::TimeoutsResponse;
 use kontiki_host::absence::Absence;
 
@@ -602,57 +602,34 @@ fn differences_have_values() {
     );
 }
 
-/// Goal: no run goes on beside a member before 0.4.0, and no package changes below feature level 12 in any shard.
+/// Goal: no run goes on beside a running member before 0.5.0. Its metric counts, or else the installed program.
 #[test]
 fn upgrades_need_a_recent_cluster() {
     let inventory = single("");
-    // Words with `=` are the member's metrics.
-    let state = |words: &str| {
-        let has = |word| words.contains(word);
-        let metric = |word: &str| match word.split_once('=')? {
-            ("level", level) => Some(format!("kontiki_feature_level {level}\n")),
-            (_, version) => Some(format!("kontiki_version{{version=\"{version}\"}} 1\n")),
-        };
-        let package = if has("upgraded") { "new" } else { "other" };
-        let installed = if has("old-program") { "0.1.0" } else { "0.4.0" };
-        survey::State {
+    for (running, installed, is_running, is_accepted) in [
+        (Some("0.5.0"), "0.4.0", true, true),
+        (Some("0.10.0"), "0.10.0", true, true),
+        (Some("0.4.0"), "0.5.0", true, false),
+        (None, "0.5.0", true, true),
+        (None, "0.1.0", true, false),
+        (None, "0.4.0", false, true),
+    ] {
+        let state = survey::State {
             host: &inventory.hosts[0],
             facts: Facts {
-                has_data: true,
-                is_running: !has("stopped"),
-                serves: !has("stopped") && !has("lags"),
+                is_running,
                 ..Facts::default()
             },
-            report: Report(format!("package {package}\nversion {installed}\n")),
+            report: Report(format!("version {installed}\n")),
             differences: Vec::new(),
-            status: Some(StatusResponse {
-                downgrade_info: Some(DowngradeInfo {
-                    enabled: has("downgrade"),
-                    ..DowngradeInfo::default()
-                }),
-                ..StatusResponse::default()
-            }),
+            status: None,
             timeouts: None,
-            metrics: Some(Metrics(words.split(' ').filter_map(metric).collect())),
+            metrics: running
+                .map(|version| Metrics(format!("kontiki_version{{version=\"{version}\"}} 1\n"))),
             health: survey::Health::Healthy,
-        }
-    };
-    for (members, expected) in [
-        (["level=12 runs=0.4.0", "level=13 runs=0.10.0"], "Ok"),
-        (["level=12 downgrade", "level=0 lags"], "Ok"),
-        (["level=12", "level=12 level=11"], "LowLevel"),
-        (["level=0", "stopped"], "LowLevel"),
-        (["level=0 upgraded", "stopped"], "Ok"),
-        (["", ""], "Ok"),
-        (["downgrade", ""], "LowLevel"),
-        (["", "stopped"], "LowLevel"),
-        (["level=12", "level=12 runs=0.3.0 upgraded"], "OldMember"),
-        (["level=12", "old-program lags"], "OldMember"),
-        (["level=12", "level=12 runs=0.4.0 old-program"], "Ok"),
-        (["old-program stopped", "old-program stopped"], "Ok"),
-    ] {
-        let outcome = format!("{:?}", upgrade::check(&members.map(state), "new"));
-        assert!(outcome.contains(expected), "{members:?}: {outcome}");
+        };
+        let outcome = upgrade::check(&[state]);
+        assert_eq!(outcome.is_ok(), is_accepted, "{running:?} {installed}");
     }
 }
 

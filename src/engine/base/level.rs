@@ -12,8 +12,10 @@ pub struct FeatureLevel(pub u8);
 impl FeatureLevel {
     /// Level of a log that names none yet.
     pub const FIRST: FeatureLevel = FeatureLevel(0);
-    /// Lowest level that this build works with. It refuses older peers, and as a leader it logs this level at once.
+    /// Lowest level at which a cluster works. A leader logs it at once, and a downgrade may hold the cluster there.
     pub const OLDEST: FeatureLevel = FeatureLevel(12);
+    /// Level of the previous release. Peers with older builds are refused.
+    pub const OLDEST_BUILD: FeatureLevel = FeatureLevel(13);
     /// Highest level that this build knows.
     pub const NEWEST: FeatureLevel = FeatureLevel(14);
 }

@@ -719,9 +719,6 @@ pub enum Refusal {
     /// The encoded entry would be larger than the log accepts.
     #[error("request is too large")]
     TooLarge,
-    /// The feature level of the cluster is too low for the request. A leader of 0.4.0 below level 12 responds with this.
-    #[error("a member runs an older build")]
-    OldBuild,
     /// The target of a downgrade is not the minor version before the cluster's.
     #[error("invalid downgrade target")]
     DowngradeTarget,

@@ -202,8 +202,6 @@ statuses! {
     MEMBER_EXISTS = FailedPrecondition, "etcdserver: member ID already exist";
     /// Another member has one of the URLs.
     PEER_URL_EXISTS = FailedPrecondition, "etcdserver: Peer URLs already exists";
-    /// A member's build does not know what was asked for.
-    NOT_CAPABLE = FailedPrecondition, "etcdserver: not capable";
     /// Learners accept few calls.
     NOT_FOR_LEARNERS = FailedPrecondition, "etcdserver: rpc not supported for learner";
     /// There are as many learners as `--max-learners` allows.
@@ -271,7 +269,6 @@ impl From<Refusal> for Status {
             Refusal::NoLeader => NO_LEADER,
             Refusal::LeaderChanged => LEADER_CHANGED,
             Refusal::TimedOut => TIMED_OUT,
-            Refusal::OldBuild => NOT_CAPABLE,
             Refusal::DowngradeTarget => DOWNGRADE_TARGET,
             Refusal::Downgraded => DOWNGRADED,
             Refusal::SpansShards(..)

@@ -120,7 +120,7 @@ pub(super) enum Refusal {
     /// The peer's build cannot read what the cluster, or this build, writes.
     #[error(
         "its build is too old for this cluster: upgrade it to the version of the other members. From a version before \
-         0.4.0, upgrade all members to 0.4.0 first, or save a snapshot, stop all members and start the new version"
+         0.5.0, upgrade all members to 0.5.0 first, or save a snapshot, stop all members and start the new version"
     )]
     OldBuild = 9,
     /// The two members have different history ids.

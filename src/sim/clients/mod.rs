@@ -289,7 +289,6 @@ pub(super) fn kind_of(result: &Result<Response, Refusal>) -> &'static str {
         Err(Refusal::TimedOut) => "timed out",
         Err(Refusal::TimedOutBy(_)) => "timed out by an outage",
         Err(Refusal::Migration(_)) => "migrating",
-        Err(Refusal::OldBuild) => "older build",
         Err(Refusal::DowngradeTarget | Refusal::Downgraded) => "no downgrade",
         Err(Refusal::Auth(_)) => "not permitted",
         Err(Refusal::NoLeaderInTime) => "no leader in time",

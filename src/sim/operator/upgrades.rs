@@ -47,7 +47,7 @@ impl Setup {
         Setup {
             level: if is_old {
                 FeatureLevel(dice.between(
-                    FeatureLevel::OLDEST.0.into(),
+                    FeatureLevel::OLDEST_BUILD.0.into(),
                     u64::from(FeatureLevel::NEWEST.0) - 1,
                 ) as u8)
             } else {

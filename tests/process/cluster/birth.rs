@@ -231,14 +231,14 @@ fn old_peer_is_refused() {
     let status = block_on(ask(&group.options[0])).expect("an answer");
     let header = status.header.expect("every answer has a header");
     let MemberId(other) = member_id([group.options[1].peer_url().as_str()], "etcd-cluster");
-    let oldest = FeatureLevel::OLDEST;
+    let oldest = FeatureLevel::OLDEST_BUILD;
     for (level, expected) in [(FeatureLevel(oldest.0 - 1), 9), (oldest, 0)] {
         let hello = greeting_at(level, header.cluster_id, other, header.member_id);
         assert_eq!(greet(group.options[0].peer_port, &hello).1, expected);
     }
     wait_for_text(
         &group.options[0].log,
-        "upgrade all members to 0.4.0 first, or save a snapshot, stop all members and start the new version",
+        "upgrade all members to 0.5.0 first, or save a snapshot, stop all members and start the new version",
     );
 }
 

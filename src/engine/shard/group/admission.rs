@@ -44,7 +44,7 @@ pub enum Rejection {
     OtherHistory,
     /// Another data directory belongs to the member id. The rejected member passes that to its consensus.
     OtherIncarnation,
-    /// The peer's build is below the level of the cluster, or below [`FeatureLevel::OLDEST`].
+    /// The peer's build is below the level of the cluster, or below [`FeatureLevel::OLDEST_BUILD`].
     OldBuild,
 }
 
@@ -58,7 +58,7 @@ impl Admission {
         if !incarnations.admit(peer.member, peer.incarnation, peer.committed) {
             return Err(Rejection::OtherIncarnation);
         }
-        if peer.level < self.level.max(FeatureLevel::OLDEST) {
+        if peer.level < self.level.max(FeatureLevel::OLDEST_BUILD) {
             return Err(Rejection::OldBuild);
         }
         Ok(())

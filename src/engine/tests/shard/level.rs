@@ -176,7 +176,7 @@ pub(crate) fn earlier_release(level: FeatureLevel) -> Group {
 /// other members commit.
 #[test]
 fn log_waits_for_the_identity() {
-    let mut group = earlier_release(FeatureLevel::OLDEST);
+    let mut group = earlier_release(FeatureLevel::OLDEST_BUILD);
     let last = group.followers()[0];
     let levels = |group: &Group| {
         let drivers = group.members.values();
@@ -189,7 +189,7 @@ fn log_waits_for_the_identity() {
     let leader = group.leader();
     let slow = group.followers().into_iter().find(|&id| id != last);
     let slow = slow.expect("one of two upgraded members follows");
-    assert_eq!(levels(&group), [FeatureLevel::OLDEST; 3]);
+    assert_eq!(levels(&group), [FeatureLevel::OLDEST_BUILD; 3]);
 
     group.member(slow).identity_hangs = true;
     group.restart(last, FeatureLevel::NEWEST);
@@ -198,7 +198,7 @@ fn log_waits_for_the_identity() {
     let Driver { disk, settings, .. } = group.member(slow);
     let after_crash = Driver::recover(disk.clone(), settings.clone());
     let level = after_crash.shard.cluster().feature_level_at_head();
-    assert_eq!(level, FeatureLevel::OLDEST);
+    assert_eq!(level, FeatureLevel::OLDEST_BUILD);
     let log = group.member(slow).shard.log();
     assert!(log.durable_index() < log.last_index());
 

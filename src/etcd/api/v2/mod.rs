@@ -128,9 +128,6 @@ impl Failure {
     pub fn of_keys(refusal: Refusal) -> Failure {
         match refusal {
             Refusal::Auth(_) => Code::Unauthorized.because(INSUFFICIENT_CREDENTIALS),
-            Refusal::OldBuild => Code::Internal.because(
-                "kontiki: a member runs a version without the v2 API: upgrade all members",
-            ),
             _ => Code::Internal.because(&Status::from(refusal).message),
         }
     }

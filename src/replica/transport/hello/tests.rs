@@ -229,7 +229,7 @@ fn refusals() {
     };
     check(committed, OWN.member, Ok(3));
     let old = Own {
-        level: FeatureLevel(FeatureLevel::OLDEST.0 - 1),
+        level: FeatureLevel(FeatureLevel::OLDEST_BUILD.0 - 1),
         ..OTHER
     };
     check(old, OWN.member, Err(Refusal::OldBuild));

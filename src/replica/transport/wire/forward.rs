@@ -95,7 +95,7 @@ enum Outcome {
 }
 
 /// Numbers of refusals. A number is never used again for another one.
-const REFUSALS: [(u8, Refusal); 66] = [
+const REFUSALS: [(u8, Refusal); 65] = [
     (1, Refusal::NoLeader),
     (2, Refusal::LeaderChanged),
     (3, Refusal::TimedOut),
@@ -104,7 +104,6 @@ const REFUSALS: [(u8, Refusal); 66] = [
     (6, Refusal::Corrupt),
     (7, Refusal::TooLarge),
     (8, Refusal::Stopped),
-    (9, Refusal::OldBuild),
     (10, Refusal::DowngradeTarget),
     (11, Refusal::Downgraded),
     (12, Refusal::LeaderFailedInEvaluation),
