@@ -72,6 +72,8 @@ pub(super) struct Exchange {
     call: Booking,
     /// Set for a stream that counts as part of its connection. It books `call` only while it has a response.
     is_quiet: bool,
+    /// Whether the messages count as client bytes. A connection of HTTP/2 counts all its bytes itself.
+    counts_bytes: bool,
     /// Memory of the present response to a read, until the next one is asked for.
     held: Booking,
     /// Memory of a large response to a write.
@@ -119,6 +121,7 @@ impl Exchange {
             messages: VecDeque::new(),
             call,
             is_quiet,
+            counts_bytes: has_own_connection,
             held: edge
                 .budget
                 .hold(Share::Listings)
@@ -266,6 +269,7 @@ impl Exchange {
         let (is_sending, now) = (!self.has_sent_all(), self.edge.clock.now());
         let (before, calls) = (self.calls.sink.bytes.len(), &mut self.calls);
         calls.begin_turn(now);
+        let received_bytes = self.unsent.len();
         if is_sending {
             calls.receive(0, &take(&mut self.unsent), take(&mut self.must_end));
             calls.end_input();
@@ -285,7 +289,13 @@ impl Exchange {
             progressed = true;
             calls.end_late(false, now);
         }
-        if is_sending || calls.sink.bytes.len() > before || calls.sink.end.is_some() {
+        let sent_bytes = calls.sink.bytes.len() - before;
+        if self.counts_bytes {
+            let counters = self.edge.counters();
+            counters.received_bytes.add(received_bytes);
+            counters.sent_bytes.add(sent_bytes);
+        }
+        if is_sending || sent_bytes > 0 || calls.sink.end.is_some() {
             return Poll::Ready(());
         }
         if progressed || calls.has_more() {

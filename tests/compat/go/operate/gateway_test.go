@@ -81,6 +81,24 @@ func TestGatewayStreams(t *testing.T) {
 	}
 }
 
+// TestGatewayBytes: the counters of client bytes include each message of the gateway once. HTTP/2 counts it as JSON.
+func TestGatewayBytes(t *testing.T) {
+	t.Parallel()
+	http2 := &http.Transport{Protocols: new(http.Protocols)}
+	http2.Protocols.SetUnencryptedHTTP2(true)
+	check := func(kind member.Kind, client *http.Client, size float64) {
+		m := member.Start(t, kind, member.Options{})
+		post(t, client, m.URL()+"/v3/kv/put", "", `{"key":"YQ==","value":"`+strings.Repeat("dmFs", 100_000)+`"}`, http.StatusOK)
+		member.Must(io.ReadAll(post(t, client, m.URL()+"/v3/kv/range", "", `{"key":"YQ=="}`, http.StatusOK).Body))
+		for _, direction := range []string{"received", "sent"} {
+			awaitSeries(t, m, "etcd_network_client_grpc_"+direction+"_bytes_total", size, size+10_000)
+		}
+	}
+	check(member.Newest(t), http.DefaultClient, 300_000)
+	check(member.Subject(t), http.DefaultClient, 300_000)
+	check(member.Subject(t), &http.Client{Transport: http2}, 400_000)
+}
+
 // TestHalfClosedRequest: a script that closed its side after a put got no response.
 func TestHalfClosedRequest(t *testing.T) {
 	t.Parallel()
