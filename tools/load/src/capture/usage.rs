@@ -74,7 +74,12 @@ impl Capture<'_> {
                 self.totals.watched_readings += (seconds * weight).min(1.0);
             }
             let given = self.spec.prefix.as_bytes();
-            let totals = keys.busy_clients.iter().map(|row| (given, row));
+            // The clients also have the calls without keys, so they give the total only if rows are missing.
+            let totals = match levels[0].busy_prefixes.len() < ROWS_MAX as usize {
+                true => &levels[0].busy_prefixes,
+                false => &keys.busy_clients,
+            };
+            let totals = totals.iter().map(|row| (given, row));
             let rows = prefixes.iter().flat_map(|level| &level.busy_prefixes);
             let rows = rows.filter(|row| row.name != given);
             for (name, row) in rows.map(|row| (&row.name[..], row)).chain(totals) {

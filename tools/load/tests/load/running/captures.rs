@@ -174,6 +174,23 @@ fn lists_and_watchers() {
     }
 }
 
+/// Goal: calls without keys take no reads from the prefixes.
+#[test]
+fn calls_without_keys() {
+    let cluster = Cluster::start(1);
+    let (capture, _lines) = started(&mut cluster.load("capture --duration 10m"), "Watching");
+    for _ in 0..500 {
+        let page = cluster.page("POST /v3/lease/leases");
+        contains(&page, "cluster_id");
+    }
+    cluster.measure("get --keys 10 --total 1000");
+    let file = interrupt(capture);
+    assert!(
+        figure(&file, "kontiki-load/", "get") > 0.0 && !file.contains("(other)"),
+        "{file}"
+    );
+}
+
 /// Goal: a busy prefix comes first, although over a hundred idle ones precede it. A figure that is off gets a comment, and
 /// a line on the terminal.
 #[test]

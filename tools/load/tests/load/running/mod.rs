@@ -122,14 +122,20 @@ impl Cluster {
         (file.expect("a result").runs.remove(0), text)
     }
 
-    /// Returns a metric of the first member.
-    fn metric(&self, name: &str) -> u64 {
+    /// Returns the first member's response to a method and a path.
+    fn page(&self, request: &str) -> String {
         let mut socket = TcpStream::connect(self.members.addresses()[0]).expect("a connection");
         socket
-            .write_all(b"GET /metrics HTTP/1.0\r\n\r\n")
+            .write_all(format!("{request} HTTP/1.0\r\n\r\n").as_bytes())
             .expect("sent");
         let mut page = String::new();
         socket.read_to_string(&mut page).expect("a page");
+        page
+    }
+
+    /// Returns a metric of the first member.
+    fn metric(&self, name: &str) -> u64 {
+        let page = self.page("GET /metrics");
         let value = |line: &str| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok();
         page.lines().find_map(value).expect(name)
     }
