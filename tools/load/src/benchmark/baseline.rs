@@ -44,7 +44,7 @@ impl Baseline {
             [Some(name.to_owned()), old, new].map(|it| it.unwrap_or("-".to_owned()))
         };
         let quantile =
-            |share| both.map(|it| Some(time(it.found.runs.first()?.latency().quantile_ns(share))));
+            |share| both.map(|it| Some(time(it.found.guarded_run()?.latency().quantile_ns(share))));
         let mut rows = vec![
             row("p50 at the first rate", quantile(0.5)),
             row("p99 at the first rate", quantile(0.99)),
