@@ -16,7 +16,7 @@ use crate::changes::time_text;
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 pub(crate) enum Doubt {
     #[error(
-        "users or roles have changed between {} and {}",
+        "users, roles or quotas have changed between {} and {}",
         time_text(.0.after_ms),
         time_text(.0.seen_ms)
     )]

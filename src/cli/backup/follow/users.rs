@@ -21,8 +21,8 @@ use crate::changes::wall_ms;
 
 /// Longest wait for a check. The last changes of a failed source matter more than its users.
 const CHECK_TIME_MAX: Duration = Duration::from_secs(2);
-const UNRECORDED: &str = "cannot record in the archive that users or roles have changed, so a restore has the earlier \
-                          ones. Repair the archive, and start the backup process again";
+const UNRECORDED: &str = "cannot record in the archive that users, roles or quotas have changed, so a restore has the \
+                          earlier ones. Repair the archive, and start the backup process again";
 
 pub(super) struct UserWatch {
     state: Mutex<State>,
@@ -181,7 +181,7 @@ impl UserWatch {
 
     fn begin_change(&self, timeline: i64, users: Option<Users>) -> UserChange {
         if users.is_some() {
-            log("users or roles have changed: a new snapshot is due");
+            log("users, roles or quotas have changed: a new snapshot is due");
         }
         let (mut state, seen_ms) = (lock(&self.state), wall_ms());
         state.unsaved_ms = Some(seen_ms);

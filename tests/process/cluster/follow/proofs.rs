@@ -172,7 +172,7 @@ fn changed_users_are_saved() {
     let log = follower.failure();
     assert!(log.contains("authentication failed"), "{log}");
     for flags in ["--verify", "--name=default", "--to-revision=3"] {
-        check_refused(&source, flags, "users or roles have changed");
+        check_refused(&source, flags, "users, roles or quotas have changed");
     }
     restore(&source, "--accept-earlier-users --save=three").expect("the remedy");
 }
@@ -228,7 +228,11 @@ fn a_locked_out_follower_exits() {
     ctl(&source, &["auth enable"]);
     let log = follower.failure();
     assert!(log.contains("current credentials"), "{log}");
-    check_refused(&source, "--name=default", "users or roles have changed");
+    check_refused(
+        &source,
+        "--name=default",
+        "users, roles or quotas have changed",
+    );
     let follower = Follower::start(&source, &["--user=root:secret"]);
     follower.expect("saved a snapshot").stop();
     assert_eq!(auth_at(&source, ""), "Authentication Status: true");
