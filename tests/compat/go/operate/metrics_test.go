@@ -8,6 +8,7 @@ import (
 	"maps"
 	"net/http"
 	"os"
+	"os/exec"
 	"regexp"
 	"slices"
 	"strconv"
@@ -167,6 +168,10 @@ func TestPeers(t *testing.T) {
 	awaitSeries(t, follower, fmt.Sprintf(`etcd_network_peer_received_bytes_total{From="%x"}`, status.Leader), 1e6, many)
 	awaitSeries(t, leader, "etcd_network_peer_round_trip_time_seconds_count"+to, 1, many)
 	awaitSeries(t, leader, "etcd_network_active_peers"+pair, 1, 1)
+	// Only a quota that is counted has a series.
+	awaitSeries(t, leader, "kontiki_feature_level", 14, many)
+	member.Must(exec.Command(leader.Kind.Binary, "quota", "set", "k", "--keys=2", "--endpoints", leader.Address).Output())
+	awaitSeries(t, leader, `kontiki_prefix_quota_used_ratio{limit="keys",quota="1"}`, 0.5, 0.5)
 	follower.Kill(t)
 	member.Must(client.Put(ctx, "k", ""))
 	awaitSeries(t, leader, "etcd_network_active_peers"+pair, 0, 0)
