@@ -1,4 +1,4 @@
-//! How long calls and streams that require a leader may go on without one.
+//! Limits on the time without a leader, for calls and streams that require one.
 //!
 //! A short timeout in force starts elections, and must not cost a client anything. So the limits follow the configured
 //! timeout, and are the longest that etcd allows: it misses a silent leader after one or two timeouts, and ends streams
