@@ -296,7 +296,8 @@ fn isolation_has_two_sides() {
 fn follower_that_is_slow() {
     let _turn = turn();
     let data = data_dir();
-    let line = "--rounds 1 --duration 1s --warm-up 300ms --rate 200 --value-size 64";
+    // At a fixed rate, one pause of the machine would delay most puts. Here it delays only those in flight.
+    let line = "--rounds 1 --duration 2s --warm-up 300ms --in-flight 8 --value-size 64";
     let measured = experiment::<slow::Spec>(data.path(), line).expect("all phases");
     // The default of --network-delay and of --sync-time.
     let delay = Duration::from_millis(100);
