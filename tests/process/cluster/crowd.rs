@@ -31,7 +31,7 @@ const KEPT_ROUNDS: usize = 24;
 /// Time before a client repeats a call.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     OldGet,
     OldGetsInTxn,
@@ -96,20 +96,6 @@ impl Case {
             data,
             expected,
         }
-    }
-
-    /// Reads the rest of the response, and checks its keys. After an error, they must be the first expected ones.
-    async fn finish(&self, kind: Kind, begun: BegunRead) -> Result<(), CallError> {
-        let mut keys = Vec::new();
-        let end = self.read.finish(begun, &mut keys).await;
-        let found: Vec<_> = keys.iter().map(|kv| self.data.check(kv)).collect();
-        let count = if end.is_ok() {
-            self.expected.len()
-        } else {
-            found.len()
-        };
-        assert_eq!(found, self.expected[..count], "{kind:?}");
-        end
     }
 }
 
@@ -207,15 +193,49 @@ impl Crowd {
         }
     }
 
-    /// Reads at full speed, until a call succeeds.
+    /// Reads the rest of a response, and checks its keys. After an error, they must be the first expected ones.
+    async fn finish(&self, kind: Kind, case: &Case, begun: BegunRead) -> Result<(), CallError> {
+        let mut keys = Vec::new();
+        let end = case.read.finish(begun, &mut keys).await;
+        let mut found: Vec<_> = keys.iter().map(|kv| case.data.check(kv)).collect();
+        if kind == Kind::Watch {
+            self.add_compacted_previous(&mut found);
+            found.truncate(case.expected.len());
+        }
+        let count = if end.is_ok() {
+            case.expected.len()
+        } else {
+            found.len()
+        };
+        assert_eq!(found, case.expected[..count], "{kind:?}");
+        end
+    }
+
+    /// Completes the events of the revisions at which the writer has compacted. As in etcd, they may lack `prev_kv`.
+    fn add_compacted_previous(&self, events: &mut Vec<(usize, i64)>) {
+        let compacted_rounds = (self.rounds.borrow().len() - KEPT_ROUNDS) as i64;
+        let mut at = 0;
+        while let Some(&(number, version)) = events.get(at) {
+            let was_floor = number == EDITED.count - 1 && version <= compacted_rounds;
+            if was_floor && events.get(at + 1) != Some(&(number, version - 1)) {
+                events.insert(at + 1, (number, version - 1));
+            }
+            at += 2;
+        }
+    }
+
+    /// Reads at full speed, until a call succeeds or a change has an unknown outcome.
     async fn read(&self, kind: Kind, client: usize) {
         let began = Instant::now();
         loop {
             let case = self.case(kind, client);
             let begun = case.read.begin(&self.group, protocol_of(client)).await;
-            let Err(error) = case.finish(kind, begun).await else {
+            let Err(error) = self.finish(kind, &case, begun).await else {
                 return;
             };
+            if CHANGES.contains(&kind) && says(&error, "request timed out") {
+                return;
+            }
             let may_retry = is_overload(&error) || is_compacted(&error);
             assert!(
                 may_retry && began.elapsed() < TIME_MAX,
@@ -231,6 +251,14 @@ impl Crowd {
         (kind, case, begun)
     }
 
+    async fn finish_stalled(&self, (kind, case, begun): (Kind, Case, BegunRead)) {
+        if let Err(error) = self.finish(kind, &case, begun).await {
+            println!("stalled {kind:?}: {error}");
+            let is_closed = says(&error, "watch stream closed");
+            assert!(may_end_stalled(&error) || is_compacted(&error) || is_closed);
+        }
+    }
+
     /// Runs all clients of these kinds. Half of them stall until the writer has compacted what they read.
     async fn wave(&self, kinds: &[Kind]) {
         let each = |clients: Range<usize>| {
@@ -242,19 +270,11 @@ impl Crowd {
             for _ in 0..KEPT_ROUNDS {
                 self.edit().await;
             }
-            join_all(stalled.into_iter().map(finish_stalled)).await;
+            join_all(stalled.into_iter().map(|call| self.finish_stalled(call))).await;
         };
         let fast = each(CLIENTS / 2..CLIENTS).map(|(kind, client)| self.read(kind, client));
         let all = async { tokio::join!(slow, join_all(fast)) };
         repeat_during(all, async || put_small(&self.writer).await).await;
-    }
-}
-
-async fn finish_stalled((kind, case, begun): (Kind, Case, BegunRead)) {
-    if let Err(error) = case.finish(kind, begun).await {
-        println!("stalled {kind:?}: {error}");
-        let is_closed = says(&error, "watch stream closed");
-        assert!(may_end_stalled(&error) || is_compacted(&error) || is_closed);
     }
 }
 
