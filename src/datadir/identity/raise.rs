@@ -83,8 +83,8 @@ mod tests {
     use super::*;
     use crate::checked;
 
-    /// Newest format of release 0.4.0.
-    const PREVIOUS_FORMAT: u32 = 6;
+    /// Format at the oldest feature level.
+    const OLD_FORMAT: u32 = 6;
 
     fn member() -> (tempfile::TempDir, DataDirectory, IdentityFiles) {
         let root = tempfile::tempdir().expect("a directory");
@@ -97,11 +97,11 @@ mod tests {
         (root, directory, files)
     }
 
-    /// Returns whether the previous release reads the file, and its copy.
+    /// Returns whether the file, and its copy, have the old format.
     fn is_old(directory: &DataDirectory) -> [bool; 2] {
         [FILE, COPY].map(|name| {
             let bytes = fs::read(directory.path().join(name)).expect("a file");
-            checked::parse::<Line>(&bytes, PREVIOUS_FORMAT).is_ok()
+            checked::parse::<Line>(&bytes, OLD_FORMAT).is_ok()
         })
     }
 
