@@ -18,7 +18,7 @@ import (
 const (
 	manifests = "/etc/kubernetes/manifests/"
 	// kontikiImage is the image that the samples in tools/deploy/kubeadm name.
-	kontikiImage = "registry.example/kontiki/etcd:0.5.0"
+	kontikiImage = "registry.example/kontiki/etcd:0.6.0"
 )
 
 // kubelet stands in for the kubelet of a host: it runs the command of each static pod, and again when its manifest changes.

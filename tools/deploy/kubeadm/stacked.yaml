@@ -4,4 +4,4 @@ kind: ClusterConfiguration
 etcd:
   local:
     imageRepository: registry.example/kontiki
-    imageTag: 0.5.0
+    imageTag: 0.6.0

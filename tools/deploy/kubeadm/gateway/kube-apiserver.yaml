@@ -3,7 +3,7 @@
 spec:
   initContainers:
     - name: gateway
-      image: registry.example/kontiki/etcd:0.5.0
+      image: registry.example/kontiki/etcd:0.6.0
       # Makes it a sidecar, which starts before the API server and stops after it.
       restartPolicy: Always
       command:
