@@ -279,6 +279,8 @@ func TestFilesOfARunningMember(t *testing.T) {
 	s.apply()
 	s.put(h, "kept")
 	pid := h.pid()
+	// After a rename, a member exits if it has yet to create its next segment.
+	h.await("[ $(find " + mountPoint + "/data -name '*.wal' | wc -l) -ge 2 ]")
 	h.run("mv " + mountPoint + "/data " + mountPoint + "/moved")
 	s.awaitStatus("Rename the directory back", true)
 	s.fails("m0 runs but cannot start again", "--restart")
