@@ -156,7 +156,8 @@ impl Read {
         while !next_line().await?.is_empty() {}
         loop {
             let message: Value = match serde_json::from_str(&next_line().await?) {
-                Err(error) if error.is_eof() => return Err(ended_early()),
+                // An error in the middle of a message follows on a line of its own.
+                Err(error) if error.is_eof() => continue,
                 message => message.expect("JSON"),
             };
             let result = &message["result"];
