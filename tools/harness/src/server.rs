@@ -25,7 +25,10 @@ const SHOWN_LINES_MAX: usize = 60;
 
 /// Ports of servers and proxies: below the default range of ports of outgoing connections. Those from 30,000 on belong to
 /// tests with fixed ports.
-const PORTS: RangeInclusive<u16> = 12_000..=29_999;
+const PORTS: RangeInclusive<u16> = 12_000..=20_999;
+/// First ports of local clusters. Their members also take the ports 10,000 and 20,000 higher, which must be outside
+/// [`PORTS`], and below those of outgoing connections too.
+const LOCAL_CLUSTER_PORTS: RangeInclusive<u16> = 1_500..=1_989;
 /// Environment variable with another range of ports, as `46000-46999`, for concurrent test runs on one machine.
 const PORTS_VARIABLE: &str = "KONTIKI_TEST_PORTS";
 /// Limit of attempts to find a free port.
@@ -329,8 +332,7 @@ pub fn free_port() -> io::Result<u16> {
 pub fn free_local_cluster_ports() -> io::Result<[u16; 6]> {
     let is_free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();
     (0..PORT_ATTEMPTS_MAX)
-        .filter_map(|_| free_port().ok())
-        .filter(|first| first.checked_add(20_001).is_some())
+        .map(|_| next_port(&LOCAL_CLUSTER_PORTS))
         .map(|first| [0, 1, 10_000, 10_001, 20_000, 20_001].map(|distance| first + distance))
         .find(|ports| ports.iter().all(is_free))
         .ok_or_else(|| io::Error::other("no free ports"))
@@ -342,16 +344,17 @@ pub fn free_listener() -> io::Result<TcpListener> {
         Ok(text) => parse_ports(&text)?,
         Err(_) => PORTS,
     };
-    // Ports are tried in turn, so that this process does not give out a port again before its first user has bound it.
-    // Every other port is left out, because a local cluster also takes the port after its first one.
-    static NEXT: LazyLock<AtomicUsize> = LazyLock::new(|| AtomicUsize::new(fastrand::usize(..)));
-    let attempt = || {
-        let offset = NEXT.fetch_add(2, Ordering::Relaxed) % ports.len();
-        TcpListener::bind(("127.0.0.1", ports.start() + offset as u16))
-    };
     (0..PORT_ATTEMPTS_MAX)
-        .find_map(|_| attempt().ok())
+        .find_map(|_| TcpListener::bind(("127.0.0.1", next_port(&ports))).ok())
         .ok_or_else(|| io::Error::other("no free port"))
+}
+
+/// Returns ports in turn, so that this process does not give out a port again before its first user has bound it.
+fn next_port(ports: &RangeInclusive<u16>) -> u16 {
+    static NEXT: LazyLock<AtomicUsize> = LazyLock::new(|| AtomicUsize::new(fastrand::usize(..)));
+    // Every other port is left out, because a local cluster also takes the port after its first one.
+    let offset = NEXT.fetch_add(2, Ordering::Relaxed) % ports.len();
+    ports.start() + offset as u16
 }
 
 fn parse_ports(text: &str) -> io::Result<RangeInclusive<u16>> {
