@@ -55,7 +55,15 @@ fn a_new_log_is_no_stall() {
             let is_recorded = page.contains("\"voters\"");
             is_recorded.then_some(page).ok_or("no leader is recorded")
         });
-        (!page.contains("\"disk\"")).then_some(()).ok_or(page)
+        let (_, body) = page.split_once("\r\n\r\n").expect("a body");
+        let record: Value = serde_json::from_str(body).expect("JSON");
+        let micros = |time: &Value| time.as_u64().expect("a time");
+        let start_us = micros(&record["leaders"][0]["at_us"]) - micros(&record["since_us"]);
+        // The creation takes most of the time before the election. Short stalls are those of single syncs.
+        let is_creation =
+            |stall: &Value| stall["cause"] == "disk" && micros(&stall["longest_us"]) > start_us / 4;
+        let stalls = record["stalls"].as_array().expect("a list");
+        (!stalls.iter().any(is_creation)).then_some(()).ok_or(page)
     });
 }
 
