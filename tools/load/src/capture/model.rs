@@ -160,10 +160,15 @@ fn entries<'a>(named: &'a Named, totals: &Totals, whole: bool) -> Vec<Entry<'a>>
     };
     let has_watchers = event_scale > 0.0 && used.clone().any(|it| differs(&it.1));
 
-    let has_reads = totals.readings > 0.0 && (!whole || sum(&|seen| seen.reads.max(0.0)) > 0.0);
+    // A later leg of a list is no call of its own, but shows that its prefix had one.
+    let read_rate = |seen: &Seen| match seen.list_bytes > 0.0 {
+        true => seen.reads.max(ratio(1.0, totals.samples(1.0))),
+        false => seen.reads.max(0.0),
+    };
+    let has_reads = totals.readings > 0.0 && (!whole || sum(&read_rate) > 0.0);
     let has_writes = sum(&writes) > 0.0;
     let interest = |seen: &Seen| match has_reads {
-        true => seen.reads.max(0.0),
+        true => read_rate(seen),
         false if has_writes => writes(seen),
         false => seen.key_count.max(1.0),
     };

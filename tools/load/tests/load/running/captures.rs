@@ -154,7 +154,8 @@ fn lists_and_watchers() {
         let entries = "- {prefix: pods, keys: 500, value-size: 2kB, put: 40/s, range: 3/s, range-keys: 500}\n\
                        - {prefix: config, keys: 10, value-size: 50, put: 10/s, watchers: 200}";
         run(&cluster, entries, "--total 1");
-        let (file, observed) = capture(&cluster, entries, 530);
+        // So many lists that the samples include some of their legs.
+        let (file, observed) = capture(&cluster, entries, 1_060);
         let pods = |key| figure(&file, "kontiki-load/00/", key);
         if program == etcd_program() {
             contains(&file, "# guessed from the number of events per write");
