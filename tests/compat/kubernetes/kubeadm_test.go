@@ -105,7 +105,10 @@ func TestImport(t *testing.T) {
 	grow(hosts, cached)
 	load{members: hosts, cached: cached, direct: hosts[1].startDirect(first), signal: syscall.SIGKILL, configMapCount: objectCount}.run(t)
 
-	first.hold("kube-apiserver", syscall.SIGKILL)
+	// Each API server would renew its Lease object in the returned etcd.
+	for _, h := range hosts[:2] {
+		h.hold("kube-apiserver", syscall.SIGKILL)
+	}
 	for _, h := range hosts[1:] {
 		h.hold("etcd", syscall.SIGTERM)
 	}
