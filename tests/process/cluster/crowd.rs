@@ -14,7 +14,7 @@ use kontiki_harness::messages::*;
 
 use super::any_read::{BegunRead, Protocol, Read};
 use super::datasets::*;
-use super::group::{Group, TIME_MAX, get};
+use super::group::{Group, TIME_MAX};
 use super::stalled_client::{is_overload, may_end_stalled, says};
 
 /// The writer edits each of them in each round, so that their old versions form chains.
@@ -104,6 +104,8 @@ struct Crowd {
     writer: Client,
     /// Last revision of each round of edits.
     rounds: RefCell<Vec<i64>>,
+    /// Numbers of the keys of acknowledged changes.
+    changed: RefCell<Vec<usize>>,
 }
 
 impl Crowd {
@@ -208,6 +210,10 @@ impl Crowd {
             found.len()
         };
         assert_eq!(found, case.expected[..count], "{kind:?}");
+        if end.is_ok() && CHANGES.contains(&kind) {
+            let numbers = found.iter().map(|(number, _)| number);
+            self.changed.borrow_mut().extend(numbers);
+        }
         end
     }
 
@@ -256,6 +262,23 @@ impl Crowd {
             println!("stalled {kind:?}: {error}");
             let is_closed = says(&error, "watch stream closed");
             assert!(may_end_stalled(&error) || is_compacted(&error) || is_closed);
+        }
+    }
+
+    /// Checks the changes of a client. One without a response may be missing, but only completely.
+    async fn check_changes(&self, client: usize) {
+        let first = client * OWNED_KEYS;
+        let list = OWNED.list(first..first + OWNED_KEYS);
+        let found: RangeResponse = self.writer.call(RANGE, &list).await.expect("a list");
+        let count = found.kvs.len();
+        assert!([2, OWNED_KEYS].contains(&count), "client {client}: {count}");
+        for (number, kv) in (first..).zip(found.kvs) {
+            let is_changed = number < first + 2 && kv.version == 2;
+            let is_untouched = kv.version == 1 && !self.changed.borrow().contains(&number);
+            // The put of the second key has `ignore_value`, and copies the packed value.
+            let value = OWNED.value(number, if number == first { kv.version } else { 1 });
+            let is_right = kv.key == OWNED.key(number) && kv.value == value;
+            assert!(is_right && (is_changed || is_untouched), "key {number}");
         }
     }
 
@@ -339,6 +362,7 @@ fn all_reads_of_packed_values_at_once() {
             group,
             writer,
             rounds,
+            changed: RefCell::default(),
         };
         COLD.write(&crowd.writer, 1).await;
         OWNED.write(&crowd.writer, 1).await;
@@ -353,10 +377,8 @@ fn all_reads_of_packed_values_at_once() {
         for _ in 1..waves {
             crowd.wave(&READS).await;
         }
-        // A put with `ignore_value` has copied the packed value.
-        for number in (1..OWNED.count).step_by(OWNED_KEYS) {
-            let found = get(&crowd.writer, &OWNED.key(number)).await.expect("a get");
-            assert!(found.expect("the key").0 == OWNED.value(number, 1));
+        for client in 0..CLIENTS {
+            crowd.check_changes(client).await;
         }
         assert_fits_container(&crowd.group);
     });
