@@ -136,10 +136,14 @@ impl Space {
         let size_bytes = value("etcd_mvcc_db_total_size_in_bytes")?;
         // Kontiki's limit expects further values to pack, and those of a load may be random.
         let memory = value("kontiki_memory_budget_bytes").zip(value("kontiki_memory_used_bytes"));
-        let free_bytes = memory.map_or(f64::INFINITY, |(budget, used)| (budget - used).max(0.0));
+        // The reserve is a share of the budget, because the size of packed values may be many times that.
+        let fitting_bytes = memory.map_or(f64::INFINITY, |(budget, used)| {
+            size_bytes + (budget * USABLE_SHARE - used).max(0.0)
+        });
         Some(Space {
             program: metrics::program(page)?.0,
-            quota_bytes: value("etcd_server_quota_backend_bytes")?.min(size_bytes + free_bytes),
+            quota_bytes: value("etcd_server_quota_backend_bytes")?
+                .min(fitting_bytes / USABLE_SHARE),
             size_bytes,
             key_count: value("etcd_debugging_mvcc_keys_total"),
         })
@@ -335,6 +339,22 @@ mod tests {
         };
         assert_eq!(writes(None, 1), 0);
         assert_eq!((writes(Some("1"), 1), writes(Some("1"), 1_000)), (89, 79));
+    }
+
+    /// Goal: a load may fill the same share of the memory budget, however well the stored values are packed.
+    #[test]
+    fn writes_by_budget() {
+        let writes = |size_bytes: u64, used_bytes: u64| {
+            let page = Metrics(format!(
+                "kontiki_version{{version=\"1\"}} 1\netcd_server_quota_backend_bytes 1000000\n\
+                 etcd_mvcc_db_total_size_in_bytes {size_bytes}\n\
+                 kontiki_memory_budget_bytes 100000\nkontiki_memory_used_bytes {used_bytes}\n"
+            ));
+            let space = Space::of_metrics(&page, None).expect("all series");
+            space.writes(&PrefixLoad::puts("k", 1, 648, 1).into())
+        };
+        assert_eq!([writes(80_000, 80_000), writes(400_000, 80_000)], [14; 2]);
+        assert_eq!(writes(400_000, 96_000), 0);
     }
 
     /// Goal: a status without a quota means etcd's default, unless the size disproves that.
