@@ -51,14 +51,6 @@ fn hash(group: &Group, member: usize) -> String {
     line.expect("a line").to_owned()
 }
 
-fn bytes_from_peers(group: &Group, member: usize) -> f64 {
-    const NAME: &str = "etcd_network_peer_received_bytes_total";
-    let page = group.page(member, "/metrics");
-    let value =
-        |line: &str| -> Option<f64> { line.strip_prefix(NAME)?.rsplit(' ').next()?.parse().ok() };
-    page.lines().filter_map(value).sum()
-}
-
 /// Goal: a member takes three times its budget. That fits again after a kill, a restore and a salvage, with the same hash.
 #[test]
 fn three_times_the_budget() {
@@ -104,9 +96,10 @@ fn checkpoint_of_a_larger_leader() {
     }
     group.options[late].extra.push(BUDGET.to_owned());
     group.start_missing();
+    let received_bytes = || group.metric_sum(late, "etcd_network_peer_received_bytes_total");
     // On a busy machine, the whole copy takes longer than one wait.
     for documents in [DOCUMENTS / 3, 2 * DOCUMENTS / 3] {
-        eventually(|| bytes_from_peers(&group, late) > (documents * MIB) as f64);
+        eventually(|| received_bytes() > (documents * MIB) as f64);
     }
     for _ in 0..2 {
         group.start_missing();

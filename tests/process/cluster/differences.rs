@@ -102,15 +102,7 @@ fn guarded_writers_of_one_key() {
         eventually(|| (0..3).all(|member| group.metric(member, "kontiki_feature_level") >= 14.0));
         let (leader, call_count) = (block_on(group.leader()).0, Cell::new(0));
         let follower = (leader + 1) % 3;
-        let sent_bytes = || {
-            let page = group.page(follower, "/metrics");
-            let lines = page
-                .lines()
-                .filter(|it| it.starts_with("etcd_network_peer_sent_bytes_total"));
-            lines
-                .filter_map(|it| it.rsplit(' ').next()?.parse::<f64>().ok())
-                .sum::<f64>()
-        };
+        let sent_bytes = || group.metric_sum(follower, "etcd_network_peer_sent_bytes_total");
         let before = sent_bytes();
         block_on(join_all((0..64).map(async |writer| {
             let client = group.client(writer % 3).await;

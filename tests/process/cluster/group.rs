@@ -200,6 +200,15 @@ impl Group {
         value.unwrap_or_else(|| panic!("{series} is not in {page}"))
     }
 
+    /// Returns the sum of all series of a metric, or zero if it has none yet.
+    pub(crate) fn metric_sum(&self, member: usize, name: &str) -> f64 {
+        let page = self.page(member, "/metrics");
+        page.lines()
+            .filter(|line| line.starts_with(name))
+            .filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok())
+            .sum()
+    }
+
     /// Everything a member has logged.
     pub(crate) fn log(&self, member: usize) -> String {
         read_text(&self.options[member].log)
