@@ -68,15 +68,19 @@ func TestPutsDuringDefragmentation(t *testing.T) {
 	// No checkpoint may disturb either side.
 	c := startChurn(t, 1024, 1, "--checkpoint-payload-bytes=8000000000", "--checkpoint-log-bytes=9000000000")
 	is := func(value float64) bool { return metric(c.members[0], "kontiki_heap_defragmenting") == value }
+	probeUntil := func(holds func() bool) []time.Duration {
+		times, failures := c.probe(func() { c.until(holds) })
+		return member.Must(times, errors.Join(failures...))
+	}
 	var during, calm []time.Duration
 	for _, valueBytes := range []int{1700, 400} {
 		c.fillUp(valueBytes)
 		for range 3 {
 			c.thinOut(buckets / 4)
 			begun := time.Now()
-			during = append(during, c.probe(func() { c.until(func() bool { return is(0) }) })...)
+			during = append(during, probeUntil(func() bool { return is(0) })...)
 			end := time.Now().Add(time.Since(begun))
-			calm = append(calm, c.probe(func() { c.until(func() bool { return is(0) && time.Now().After(end) }) })...)
+			calm = append(calm, probeUntil(func() bool { return is(0) && time.Now().After(end) })...)
 		}
 	}
 	if metric(c.members[0], "kontiki_heap_defragmentations_total") == 0 {

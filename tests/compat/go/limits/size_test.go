@@ -48,8 +48,8 @@ func (l load) putKeys(count, valueBytes int) {
 }
 
 // probe starts a put every 2 ms while some work lasts, whether the earlier ones are answered or not, and returns their latency.
-func (l load) probe(work func()) []time.Duration {
-	var times []time.Duration
+// It also returns the errors of failed puts, whose latency is the time until the error.
+func (l load) probe(work func()) (times []time.Duration, failures []error) {
 	var mutex sync.Mutex
 	var group sync.WaitGroup
 	var isDone atomic.Bool
@@ -57,9 +57,12 @@ func (l load) probe(work func()) []time.Duration {
 		for pace := time.Tick(2 * time.Millisecond); !isDone.Load(); <-pace {
 			group.Go(func() {
 				begun := time.Now()
-				member.Must(l.Put(l.ctx, fmt.Sprint("probe/", rand.IntN(1000)), member.RandomValue(256)))
+				_, err := l.Put(l.ctx, fmt.Sprint("probe/", rand.IntN(1000)), member.RandomValue(256))
 				mutex.Lock()
 				defer mutex.Unlock()
+				if err != nil {
+					failures = append(failures, err)
+				}
 				times = append(times, time.Since(begun).Round(10*time.Microsecond))
 			})
 		}
@@ -67,7 +70,7 @@ func (l load) probe(work func()) []time.Duration {
 	work()
 	isDone.Store(true)
 	group.Wait()
-	return times
+	return times, failures
 }
 
 func percentiles(times []time.Duration) string {

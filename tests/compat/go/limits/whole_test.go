@@ -164,7 +164,15 @@ func (s *state) measure(name string, work func()) {
 		member.Must(0, os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", s.m.Pid()), []byte("5"), 0))
 		before := usageOf(s.m.Pid())
 		if l := s.client(); *hasPuts {
-			latency = "; " + percentiles(l.probe(timed))
+			times, failures := l.probe(timed)
+			latency = "; " + percentiles(times)
+			if len(failures) > 0 {
+				latency += fmt.Sprintf("; %d failed (%v)", len(failures), failures[0])
+				// etcd blocks puts during its HashKV, so on a slow machine they time out.
+				if s.m.Kind.Name != "etcd" {
+					s.t.Fail()
+				}
+			}
 		} else {
 			// The last checkpoint must not be current.
 			l.check(l.Put(l.ctx, "change", ""))
