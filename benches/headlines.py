@@ -141,11 +141,17 @@ def read_rows() -> dict[str, list[Figure]]:
     }
 
 
+def span(*figures: Figure) -> str:
+    ratios = [figure.ratio() for figure in figures]
+    return f"{rounded(min(ratios))} to {rounded(max(ratios))}"
+
+
 def sentence(etcd: str, rows: dict[str, list[Figure]]) -> str:
     [p50, _], [busy], [highest, *_], _, [_, silent], *_ = rows.values()
-    rates = f"{rounded(busy.ratio())} to {rounded(highest.ratio())}"
+    # The everyday load can saturate etcd on slow CPUs, so a lighter load stands beside it.
+    light = paired("p50", "latency/disk.csv", "p50_ms", shape="paced")
     return (
-        f"{SENTENCE_START}{etcd}, it has {p50.fraction()} the median latency, {rates} times "
+        f"{SENTENCE_START}{etcd}, it has {span(p50, light)} times the median latency, {span(busy, highest)} times "
         f"the rate of puts, and\nwith its adaptive timeout {silent.fraction()} the failover time.\n"
     )
 
