@@ -31,6 +31,8 @@ const BUFFER_BYTES: usize = 64 * 1024;
 const DELAYED_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Limit of connections of all members together. Further ones are closed.
 const CONNECTIONS_MAX: usize = 1_024;
+/// Searches for the owners of connections. The table of sockets may skip a row if it changes while it is read.
+const SEARCHES_MAX: usize = 3;
 
 /// Proxies of a cluster. Dropping them closes all connections.
 #[derive(Debug)]
@@ -55,8 +57,8 @@ struct State {
 /// Connection between two members.
 #[derive(Debug)]
 struct Connection {
-    /// Address of the connecting socket.
-    peer: SocketAddr,
+    /// Local and remote address of the connecting socket. Sockets with different destinations may share a local port.
+    socket: (SocketAddr, SocketAddr),
     /// Member that owns this socket; `None` before the search. Without a known owner only the faults of `to` apply.
     from: Option<usize>,
     /// Member behind the proxy.
@@ -138,10 +140,10 @@ impl Proxies {
 
 impl State {
     /// Adds a connection, and returns its fault.
-    fn opened(&mut self, peer: SocketAddr, to: usize) -> Gate {
+    fn opened(&mut self, socket: (SocketAddr, SocketAddr), to: usize) -> Gate {
         let (passage, gate) = watch::channel(Passage::default());
         self.connections.push(Connection {
-            peer,
+            socket,
             from: None,
             to,
             passage,
@@ -152,12 +154,15 @@ impl State {
 
     /// Finds the missing owners of connections.
     fn find_owners(&mut self) {
-        // Without /proc, connections have no owner.
-        let table = procfs::net::tcp().unwrap_or_default();
-        let sockets: Vec<Vec<u64>> = self.pids.iter().map(|pid| sockets_of(*pid)).collect();
-        for connection in &mut self.connections {
-            if connection.from.is_none() {
-                connection.from = owner(&table, &sockets, connection.peer);
+        for _ in 0..SEARCHES_MAX {
+            if self.connections.iter().all(|it| it.from.is_some()) {
+                return;
+            }
+            // Without /proc, connections have no owner.
+            let table = procfs::net::tcp().unwrap_or_default();
+            let sockets: Vec<Vec<u64>> = self.pids.iter().map(|pid| sockets_of(*pid)).collect();
+            for connection in self.connections.iter_mut().filter(|it| it.from.is_none()) {
+                connection.from = owner(&table, &sockets, connection.socket);
             }
         }
     }
@@ -189,7 +194,7 @@ impl Drop for Proxies {
 }
 
 async fn serve(listener: StdListener, address: SocketAddr, to: usize, shared: Arc<Mutex<State>>) {
-    let Ok(listener) = TcpListener::from_std(listener) else {
+    let (Ok(proxy), Ok(listener)) = (listener.local_addr(), TcpListener::from_std(listener)) else {
         return;
     };
     let permits = Arc::new(tokio::sync::Semaphore::new(
@@ -205,7 +210,7 @@ async fn serve(listener: StdListener, address: SocketAddr, to: usize, shared: Ar
         };
         let shared = Arc::clone(&shared);
         tokio::task::spawn_local(async move {
-            let gate = locked(&shared).opened(peer, to);
+            let gate = locked(&shared).opened((peer, proxy), to);
             // Ignore errors: the member sees a closed connection.
             let _ = forward(inbound, address, gate).await;
             drop(permit);
@@ -289,10 +294,15 @@ impl DelayLine {
     }
 }
 
-/// Returns the owner of the socket that connects from `peer`: the member with its inode among the descriptors.
-fn owner(table: &[TcpNetEntry], sockets: &[Vec<u64>], peer: SocketAddr) -> Option<usize> {
+/// Returns the owner of the socket with this local and remote address: the member with its inode among the descriptors.
+fn owner(
+    table: &[TcpNetEntry],
+    sockets: &[Vec<u64>],
+    addresses: (SocketAddr, SocketAddr),
+) -> Option<usize> {
     // A socket without a process has inode zero.
-    let socket = (table.iter()).find(|it| it.local_address == peer && it.inode != 0)?;
+    let mut owned = table.iter().filter(|it| it.inode != 0);
+    let socket = owned.find(|it| (it.local_address, it.remote_address) == addresses)?;
     sockets.iter().position(|own| own.contains(&socket.inode))
 }
 
@@ -311,18 +321,29 @@ fn sockets_of(pid: Option<u32>) -> Vec<u64> {
 mod tests {
     use super::*;
 
-    /// Goal: the connecting process is found, by a real connection.
+    /// Goal: the owner of a real connection is found, also if the socket of another member has the same local port.
     #[test]
     fn finds_the_owner() {
-        let listener = free_listener().expect("a port");
-        let address = listener.local_addr().expect("bound");
-        let client = std::net::TcpStream::connect(address).expect("listens");
-        let (_server, peer) = listener.accept().expect("connected");
+        use rustix::net::{AddressFamily, SocketType, bind, connect, socket, sockopt};
+        let listeners = [(); 2].map(|()| free_listener().expect("a port"));
+        let mut local = SocketAddr::from(([127, 0, 0, 1], 0));
+        let clients = listeners.each_ref().map(|listener| {
+            let client = socket(AddressFamily::INET, SocketType::STREAM, None).expect("a socket");
+            sockopt::set_socket_reuseaddr(&client, true).expect("an option");
+            bind(&client, &local).expect("a port");
+            let remote = listener.local_addr().expect("bound");
+            connect(&client, &remote).expect("listens");
+            let client = std::net::TcpStream::from(client);
+            local = client.local_addr().expect("bound");
+            (client, (local, remote))
+        });
+        let inode = |client| rustix::fs::fstat(client).expect("open").st_ino;
+        let sockets = clients.each_ref().map(|(client, _)| vec![inode(client)]);
         let table = procfs::net::tcp().expect("Linux");
-        let own = sockets_of(Some(std::process::id()));
-        assert_eq!(owner(&table, &[Vec::new(), own], peer), Some(1));
-        assert_eq!(owner(&table, &[Vec::new()], peer), None);
-        drop(client);
+        for (member, (_, addresses)) in clients.iter().enumerate() {
+            assert_eq!(owner(&table, &sockets, *addresses), Some(member));
+            assert_eq!(owner(&table, &[Vec::new()], *addresses), None);
+        }
     }
 
     /// Goal: bytes wait while either side is cut off, and arrive when it is not; also those of a connection that is
