@@ -3,6 +3,7 @@
 package limits
 
 import (
+	"errors"
 	"flag"
 	"fmt"
 	"os"
@@ -17,6 +18,7 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"kontiki/tests/member"
@@ -167,10 +169,12 @@ func (s *state) measure(name string, work func()) {
 			times, failures := l.probe(timed)
 			latency = "; " + percentiles(times)
 			if len(failures) > 0 {
-				latency += fmt.Sprintf("; %d failed (%v)", len(failures), failures[0])
+				latency += fmt.Sprintf("; %d timed out", len(failures))
+			}
+			for _, err := range failures {
 				// etcd blocks puts during its HashKV, so on a slow machine they time out.
-				if s.m.Kind.Name != "etcd" {
-					s.t.Fail()
+				if s.m.Kind.Name != "etcd" || !errors.Is(err, rpctypes.ErrTimeout) {
+					s.t.Fatalf("a put beside %s: %v", name, err)
 				}
 			}
 		} else {
