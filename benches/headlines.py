@@ -151,8 +151,8 @@ def sentence(etcd: str, rows: dict[str, list[Figure]]) -> str:
     # The everyday load can saturate etcd on slow CPUs, so a lighter load stands beside it.
     light = paired("p50", "latency/disk.csv", "p50_ms", shape="paced")
     return (
-        f"{SENTENCE_START}{etcd}, it has {span(p50, light)} times the median latency, {span(busy, highest)} times "
-        f"the rate of puts, and\nwith its adaptive timeout {silent.fraction()} the failover time.\n"
+        f"{SENTENCE_START}{etcd}, puts have {span(p50, light)} times the median latency and {span(busy, highest)} times "
+        f"the rate.\nWith its adaptive timeout, Kontiki needs {silent.fraction()} the failover time.\n"
     )
 
 
@@ -209,10 +209,11 @@ def main() -> None:
     try:
         sides = ["Kontiki", re.findall(r"etcd \d+\.\d+\.\d+", read("failover/output.txt"))[0]]
         rows = read_rows()
+        paragraphs = {SENTENCE_START: sentence(sides[1], rows), TABLE_START: table(sides, rows)}
     except (OSError, LookupError, ValueError) as error:
         sys.exit(f"benches/headlines.py: the runs are incomplete ({error}): run benches/all")
     readme = README.read_text(encoding="utf-8")
-    for start, paragraph in ((SENTENCE_START, sentence(sides[1], rows)), (TABLE_START, table(sides, rows))):
+    for start, paragraph in paragraphs.items():
         readme, count = re.subn(rf"(?m)^{re.escape(start)}(.+\n)+", paragraph, readme)
         if count != 1:
             sys.exit(f"benches/headlines.py: README.md must have one paragraph that begins with '{start}'")
